@@ -7,14 +7,14 @@ import subprocess
 import time
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from lakebase_operator.resources.backup import create_variables
 from lakebase_testing.admin import Json
-from lakebase_testing.backups import copies, exported_backup, kept, lakebase, missing_and_unnamed
+from lakebase_testing.backups import RestoredCluster, copies, exported_backup, kept, lakebase, missing_and_unnamed
 from lakebase_testing.bucket import differences
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import IS_SOAK, environment
@@ -75,16 +75,8 @@ class Original:
             return value(connection, DIGEST)
 
 
-class Restored(LocalCluster):
-    """A lakebase of three shards that is restored at once, and starts with its `with` block."""
-
-    def __init__(self, url: str, *options: str, **variables: str) -> None:
-        super().__init__(members=1, page_service=replace(SETTINGS, shards=3))
-        target = [f"--object-storage={self.object_storage}", *self.log_arguments(), "--shards=3"]
-        lakebase("backup", "restore", f"--from={url}", *target, *options, status=0, **variables)
-
-    def import_backup(self, settings: PageServiceSettings) -> None:
-        """The restore has taken the place of the import."""
+class Restored(RestoredCluster):
+    """A restored lakebase with the table `notes`."""
 
     def digest(self) -> object:
         """Starts a writer on an empty disk, and reads the table."""

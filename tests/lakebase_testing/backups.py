@@ -10,8 +10,24 @@ from pathlib import Path
 from typing import cast
 
 from lakebase_testing.admin import Json
+from lakebase_testing.cluster import LocalCluster
 from lakebase_testing.environment import environment, give_to_postgres, scratch
+from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import StockServer
+
+
+class RestoredCluster(LocalCluster):
+    """A lakebase of three shards that is restored at once, and starts with its `with` block. The original has stripes of 16."""
+
+    def __init__(self, url: str, *options: str, **variables: str) -> None:
+        super().__init__(
+            members=1, page_service=PageServiceSettings(shards=3, stripe_blocks=16, freeze_interval="10min")
+        )
+        target = [f"--object-storage={self.object_storage}", *self.log_arguments(), "--shards=3"]
+        lakebase("backup", "restore", f"--from={url}", *target, *options, status=0, **variables)
+
+    def import_backup(self, settings: PageServiceSettings) -> None:
+        """The restore has taken the place of the import."""
 
 
 def lakebase(*arguments: object, status: int = 0, **variables: str) -> str:

@@ -34,7 +34,7 @@ def storage_outage(cluster: LocalCluster, kind: Outage) -> Generator[None]:
     assert cluster.page_service is not None
     if cluster.page_service.object_storage == "file":
         assert kind == "away", "a directory answers or it does not"
-        with _plain_file_instead(cluster.directory / "objects"):
+        with plain_file_instead(cluster.directory / "objects"):
             yield
         return
     server = own_s3()
@@ -59,7 +59,7 @@ def storage_outage(cluster: LocalCluster, kind: Outage) -> Generator[None]:
 
 
 @contextmanager
-def _plain_file_instead(directory: Path) -> Generator[None]:
+def plain_file_instead(directory: Path) -> Generator[None]:
     """During the block, every call on a path below the directory fails with ENOTDIR."""
     other = directory.with_name(f"{directory.name}.away")
     other.touch()

@@ -7,8 +7,8 @@ cd "$(dirname "$0")/../../engine"
 export PATH="$PATH:$HOME/.cargo/bin"
 directory=$(mktemp -d)
 trap 'rm -rf "$directory"' EXIT
-# Bugs of the page side have to show within the seeds of `make test`.
-declare -A seeds=([log]=10000 [pages]=2000)
+# Bugs of the page side and of the stream have to show within the seeds of `make test`.
+declare -A seeds=([log]=10000 [pages]=2000 [stream]=2000)
 passed=0
 failed=0
 highest=1000
@@ -40,6 +40,16 @@ declare -A rules=(
     [pages/census-ignores-new-branches]="was removed, but|is missing, but"
     [pages/all-own-layers-are-private]="was removed, but|is missing, but"
     [pages/sweep-listed-branches]="serves without a manifest|kept files are lost"
+    [stream/trust-created]="trusts a stray"
+    [stream/trust-read]="trusts a stray"
+    [stream/failed-is-created]="trusts a stray"
+    [stream/prune-newest]="trusts a stray"
+    [stream/ship-after-end]="follows End"
+    [stream/ship-after-seal]="follows Seal"
+    [stream/hide-gap]="a hole"
+    [stream/any-seal-is-own]="two winners"
+    [stream/end-after-cancel]="two writers"
+    [stream/cancel-only-ended]="two writers"
 )
 
 # A build with all bugs, of which `--planted` switches one on. A copy: another build of `sim` takes its place.

@@ -16,7 +16,7 @@ mod temporary;
 
 use std::{fmt::Display, path::PathBuf, time::Duration};
 
-use backup_store::{BackupError, Backups, Damage, ReadingHold, Record, Summary};
+use backup_store::{BackupError, Backups, Damage, Reach, ReadingHold, Record, Summary};
 use pgtypes::{ClusterId, PgMajor};
 use transfer::Progress;
 
@@ -37,7 +37,7 @@ pub struct Proof {
     pub from: String,
     /// The lakebase that was backed up; `None` for the only one there.
     pub of: Option<ClusterId>,
-    /// `None` for the newest backup.
+    /// `None` for the newest backup with its stream.
     pub number: Option<u64>,
     /// Which tables, and which layers of other backups, have their turn.
     pub part: Part,
@@ -60,6 +60,8 @@ pub struct Postgres {
 /// A backup in which nothing wrong was found, and how much was checked.
 pub struct Proven {
     pub backup: Summary,
+    /// The part of the stream that was replayed.
+    pub stream: Option<Reach>,
     pub relations: u64,
     pub layers: usize,
     /// The first index that could be checked only in part, as one line; empty if there is none.
@@ -92,11 +94,14 @@ pub fn prove(proof: &Proof, progress: &dyn Progress) -> Result<Proven, Failure> 
 }
 
 fn hold(backups: &Backups, number: Option<u64>) -> Result<(Record, ReadingHold), BackupError> {
+    let is_outdated = |record: &Record| backups.newest_number().map(|newest| newest > Some(record.summary().number));
     let mut attempt = 1;
     loop {
         let record = backups.record(number)?;
         match backups.hold_for_reading(&record) {
             Err(BackupError::NoBackup(_)) if attempt < HOLD_ATTEMPTS_MAX => attempt += 1,
+            // Pruning that has not seen the hold keeps only the stream of the newest backup.
+            Ok(_) if attempt < HOLD_ATTEMPTS_MAX && number.is_none() && is_outdated(&record)? => attempt += 1,
             hold => return Ok((record, hold?)),
         }
     }
@@ -111,10 +116,12 @@ fn examine(
 ) -> Result<Proven, Failure> {
     let backup = record.summary();
     let name = format!("backup {}", backup.number);
+    // The stream grows while the layers are read, which may take hours.
+    let stream = if proof.number.is_none() { backups.reach(record, None)? } else { None };
     let copies = Copies { backups, record, scratch: lakebase.private_directory(), progress };
     let own = copies.check_own()?;
     // PostgreSQL is started from a damaged backup, too: only its catalogs have the names of tables.
-    let started = lakebase.start(proof, backups.cluster(), backup.number);
+    let started = lakebase.start(proof, backups.cluster(), backup.number, stream.map(|reach| reach.newest.number));
     let databases = started.and_then(|candidates| Databases::open(lakebase, &candidates));
     if let Err(error) = &databases {
         eprintln!("found: {name} does not start: {error}");
@@ -135,7 +142,7 @@ fn examine(
     let older = copies.check_older(proof.part)?;
     fail_on(&describe(&older.damaged, Some(&databases)))
         .context(format!("{name} is sound, but not backup {}", findings::list(&older.affected)))?;
-    Ok(Proven { backup, relations: checked.relations, layers: own.layers + older.layers, warning })
+    Ok(Proven { backup, stream, relations: checked.relations, layers: own.layers + older.layers, warning })
 }
 
 /// A finding for each damaged copy.

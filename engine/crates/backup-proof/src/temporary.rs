@@ -87,11 +87,17 @@ impl<'a> Temporary<'a> {
         &self.private
     }
 
-    /// Restores backup `number` of the lakebase `of`, and waits until PostgreSQL accepts connections.
-    pub(crate) fn start(&self, proof: &Proof, of: ClusterId, number: u64) -> Result<Candidates, Failure> {
+    /// Restores backup `number` of the lakebase `of` with the stream up to object `through`, and waits until PostgreSQL accepts connections.
+    pub(crate) fn start(
+        &self,
+        proof: &Proof,
+        of: ClusterId,
+        number: u64,
+        through: Option<u64>,
+    ) -> Result<Candidates, Failure> {
         let addresses = &self.addresses;
         let store = format!("file://{}/objects", self.private.display());
-        let description = self.restore(&proof.from, of, number, &store)?;
+        let description = self.restore(&proof.from, of, number, through, &store)?;
         let (log, stripe_blocks) = (description.log(), description.stripe_blocks);
         let shard = description.shards.first().ok_or("the restored lakebase has no shard")?.shard;
         let tls = self.issue_certificates()?;
@@ -142,7 +148,14 @@ impl<'a> Temporary<'a> {
         }
     }
 
-    fn restore(&self, from: &str, of: ClusterId, number: u64, store: &str) -> Result<ClusterDescription, Failure> {
+    fn restore(
+        &self,
+        from: &str,
+        of: ClusterId,
+        number: u64,
+        through: Option<u64>,
+        store: &str,
+    ) -> Result<ClusterDescription, Failure> {
         let arguments = [
             "--temporary",
             "--shards=1",
@@ -153,6 +166,8 @@ impl<'a> Temporary<'a> {
             &format!("--cluster={}", self.cluster),
             &format!("--scratch={}", self.private.display()),
         ];
+        let through = through.map(|through| format!("--stream-through={through}"));
+        let arguments: Vec<&str> = arguments.into_iter().chain(through.as_deref()).collect();
         self.run("backup restore", &arguments, Keys::Given)?;
         Ok(block_on(BranchLists::new(RemoteStorage::open(store)?, self.cluster).description(None))?)
     }

@@ -18,6 +18,7 @@ pub(crate) const COPIES: &str = "copies";
 pub(crate) const MARKS: &str = "damaged";
 pub(crate) const HOLDS: &str = "holds";
 pub(crate) const QUIET: &str = "quiet";
+pub(crate) const STREAM: &str = "stream";
 
 /// Ends the name of an empty object beside a record: that backup is given up, although the newest record lists it. Such an object
 /// fits into a full store, and takes no number from a backup under way.
@@ -91,6 +92,14 @@ impl Backups {
     /// There is no such backup, or its record is damaged.
     pub fn record(&self, number: Option<u64>) -> Result<Record, BackupError> {
         number.map_or_else(|| self.newest(), |number| self.read(number))?.ok_or_else(|| self.lacks(number))
+    }
+
+    /// The number of the newest backup, for the price of one list; `None` before the first.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn newest_number(&self) -> Result<Option<u64>, BackupError> {
+        Ok(self.numbers()?.pop())
     }
 
     /// The newest record that can be read, with the backups that are still there, and the faults of the newer records.

@@ -73,6 +73,20 @@ pub fn choose(backups: &[Summary], marks: &[Quiet], at: Moment) -> Result<Choice
     }
 }
 
+/// Whether `at` lies behind the newest of `backups`, in the life of its log, so that only the stream can have it.
+pub fn is_behind_newest(backups: &[Summary], at: Moment) -> bool {
+    let Some((newest, older)) = backups.split_last() else { return false };
+    match at {
+        Moment::Position(lsn) => lsn > newest.lsn,
+        Moment::Time(time) => {
+            let time = Some(Time::of_postgres(time));
+            // After a restore in place or an undo, another log may have been the main one until the backup was made.
+            let is_switched = older.last().is_some_and(|before| before.branched != newest.branched);
+            time > newest.newest_commit && time >= if is_switched { Some(newest.created) } else { newest.branched }
+        }
+    }
+}
+
 /// Advice for a moment that no backup has: names the newest of `backups` that ends before it.
 pub fn nearest_earlier(backups: &[Summary], at: Moment) -> String {
     let nearest = backups.iter().rfind(|backup| match at {

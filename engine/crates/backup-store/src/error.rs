@@ -42,6 +42,13 @@ pub enum BackupError {
     /// A record is damaged, or has another format.
     #[error("{object}: {cause}")]
     Record { object: String, cause: String },
+    #[error("object {number} of the stream is missing: {object}")]
+    StreamLacks { number: u64, object: String },
+    #[error("object {number} of the stream cannot be used: {object}: {cause}")]
+    StreamDamaged { number: u64, object: String, cause: String },
+    /// A seal, an end or its cancellation is refused.
+    #[error("{0}")]
+    Stream(#[from] backup_stream::Refusal),
     /// The lakebase's objects do not fit together at this moment; they may at the next.
     #[error("{0}")]
     Unsettled(String),

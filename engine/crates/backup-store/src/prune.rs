@@ -5,13 +5,15 @@
 
 use std::{collections::BTreeSet, path::Path};
 
+use backup_stream::is_removable;
 use remote_storage::{CopyName, Obstacle};
 
 use crate::{
-    backups::{Backups, COPIES, FORGOTTEN, HOLDS, MARKS, QUIET, RECORDS},
+    backups::{Backups, COPIES, FORGOTTEN, HOLDS, MARKS, QUIET, RECORDS, STREAM},
     error::{BackupError, ask},
     holds::Hold,
-    record::Time,
+    record::{Record, Time},
+    replay::{First, LISTED},
 };
 
 /// After so many records that cannot be deleted, all later backups count as kept: locks end in the order of age, and a month of
@@ -21,7 +23,7 @@ const REFUSED_RECORDS_MAX: usize = 16;
 /// The result of a removal.
 #[derive(Debug, Default)]
 pub struct Pruned {
-    /// The length of the removed copies.
+    /// The length of the removed copies and objects of the stream.
     pub bytes: u64,
     /// The first deletion that the store has refused, for a lock or for missing rights.
     pub refusal: Option<BackupError>,
@@ -101,7 +103,35 @@ impl Backups {
             let end = self.key(directory, format_args!("{:016x}", last + 1));
             ask(&self.storage, |storage| storage.remove_unfinished_before(&end))?;
         }
+        self.prune_stream(&newest, &holds, &mut pruned)?;
         Ok(pruned)
+    }
+
+    /// Removes the objects of the stream before the newest backup, and before those that readers hold. An older backup is restored
+    /// without the stream, and a restored lakebase has the stream's WAL in layers of its own.
+    fn prune_stream(&self, newest: &Record, holds: &[Hold], pruned: &mut Pruned) -> Result<(), BackupError> {
+        let objects = self.stream_objects(LISTED[LISTED.len() - 1])?;
+        let Some(last_number) = objects.keys().next_back().copied() else { return Ok(()) };
+        let first_needed = |record: &Record| -> Result<Option<u64>, BackupError> {
+            let Some(last) = self.reach(record, None)?.and_then(|reach| reach.last) else { return Ok(None) };
+            Ok(match self.first_object(&objects, &last, record.summary().lsn)? {
+                First::Found(number) => Some(number),
+                First::Lost(_) => None,
+            })
+        };
+        // Until a backup has a place in the stream, it is unknown which objects are older.
+        let Some(mut first) = first_needed(newest)? else { return Ok(()) };
+        for hold in holds.iter().filter(|hold| hold.expires != 0) {
+            let held = self.read(hold.backup)?.as_ref().map(first_needed).transpose()?;
+            first = held.flatten().map_or(first, |held| held.min(first));
+        }
+        let removable = || objects.iter().filter(|(number, _)| is_removable(**number, first, last_number));
+        if self.try_delete(removable().map(|(number, _)| self.stream_key(*number)), pruned)? {
+            pruned.bytes += removable().map(|(_, bytes)| bytes).sum::<u64>();
+        }
+        // All names are below this one.
+        let end = self.key(STREAM, 'g');
+        ask(&self.storage, |storage| storage.remove_unfinished_before(&end))
     }
 
     /// Returns whether all objects are gone. A refusal is noted in `pruned`.

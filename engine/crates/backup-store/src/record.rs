@@ -134,12 +134,12 @@ fn words(error: impl fmt::Display) -> String {
 }
 
 impl Time {
-    pub(crate) fn now() -> Time {
+    pub fn now() -> Time {
         Time::of_postgres(Utc::now().timestamp_micros() - POSTGRES_EPOCH)
     }
 
     /// From microseconds since 2000.
-    pub(crate) fn of_postgres(time: i64) -> Time {
+    pub fn of_postgres(time: i64) -> Time {
         Time(DateTime::from_timestamp_micros(time.saturating_add(POSTGRES_EPOCH)).unwrap_or(DateTime::<Utc>::MAX_UTC))
     }
 
@@ -150,6 +150,11 @@ impl Time {
 
     pub(crate) fn after(self, duration: Duration) -> Time {
         Time(self.0 + duration)
+    }
+
+    /// 0 for a time before 1970.
+    pub fn unix_ms(self) -> u64 {
+        self.0.timestamp_millis().try_into().unwrap_or(0)
     }
 
     pub(crate) fn unix_seconds(self) -> i64 {

@@ -7,11 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use futures_util::future::try_join_all;
 use layers::{LayerId, Manifest, ShardGeneration};
 use pgtypes::{BranchId, ClusterId, LogId};
 use remote_storage::{
     BORROWED_FORMAT, Borrowed, BranchLists, ClusterDescription, PutNew, RemoteStorage, ShardError, ShardMaps,
-    ShardStore, StoredCopy, block_on,
+    ShardStore, StoredCopy, block_on, layer_key,
 };
 use shard::KeptFiles;
 use shardstore::{Branch, BranchStep, ShardMap};
@@ -53,6 +54,8 @@ pub struct Restore {
     pub cluster: ClusterId,
     pub branch: Branch,
     pub shards: Vec<FirstShard>,
+    /// A local store with the layers that were made of the stream's WAL.
+    pub replayed: PathBuf,
     pub copying: Copying,
     pub scratch: PathBuf,
 }
@@ -102,7 +105,7 @@ impl Backups {
         restore: Restore,
         progress: &dyn Progress,
     ) -> Result<ClusterDescription, BackupError> {
-        let Restore { storage, cluster, branch, shards, copying, scratch } = restore;
+        let Restore { storage, cluster, branch, shards, replayed, copying, scratch } = restore;
         let description = ClusterDescription { cluster, ..record.snapshot.description.of_branch(&branch) };
         let log = description.log();
         block_on(storage.require_conditions(&cluster.to_string())).map_err(ShardError::from)?;
@@ -119,6 +122,18 @@ impl Backups {
             Copying::First => for_each_copy("restore", &missing, progress, |copy| loan.copy(copy, &scratch))?,
             Copying::Behind | Copying::Never => loan.begin(log, copying == Copying::Never)?,
         }
+        // The other layers were made of the stream. They belong to the backup's branch, which has borrowed layers, too, and so
+        // is swept after the loan.
+        let borrowed = loan.copies.iter().map(|copy| copy.name.layer);
+        let elsewhere: BTreeSet<LayerId> = borrowed.chain(shards.iter().map(|shard| shard.bridge)).collect();
+        let uploads = named.difference(&elsewhere).map(async |layer| {
+            let key = layer_key(cluster, *layer);
+            match storage.upload_new(&key, &replayed.join(&key)).await? {
+                PutNew::AlreadyThere { same: false } => Err(ShardError::LayerDiffers { key }),
+                _ => Ok(()),
+            }
+        });
+        block_on(try_join_all(uploads))?;
         for FirstShard { manifest, bridge, file } in shards {
             block_on(BranchLists::new(storage.clone(), cluster).put_first(&manifest, bridge, file))?;
         }

@@ -96,7 +96,7 @@ pub const fn allowed(role: Role, call: Call) -> bool {
     match call {
         Call::Propose => matches!(role, Role::Compute),
         Call::Peer => matches!(role, Role::Safekeeper),
-        Call::ReadWal => matches!(role, Role::Compute | Role::PageServer),
+        Call::ReadWal => matches!(role, Role::Compute | Role::PageServer | Role::Follower),
         Call::Feed => matches!(role, Role::PageServer),
         Call::Replicate => matches!(role, Role::Safekeeper | Role::Compute | Role::Follower),
         Call::SafekeeperStatus => {

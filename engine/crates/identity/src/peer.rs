@@ -20,7 +20,7 @@ pub enum Role {
     /// A compute agent, for a primary or a replica.
     Compute,
     PageServer,
-    /// Streams the log by PostgreSQL's protocol: a PostgreSQL standby, `pg_receivewal` and the like.
+    /// Reads the log: a shipper, a PostgreSQL standby, `pg_receivewal` and the like.
     Follower,
     /// A user of the database, who may make no call to the engine.
     Client,

@@ -19,6 +19,7 @@ pub(crate) fn run() -> CommandResult {
         "Moment": schema_for!(pageserver::api::Moment),
         "BranchList": schema_for!(remote_storage::BranchListJson),
         "ComputeStatus": schema_for!(compute::StatusBody),
+        "ShipperStatus": schema_for!(shipper::Status),
         "Demoted": schema_for!(compute::Demoted),
         "Activity": schema_for!(compute_postgres::Activity),
     });

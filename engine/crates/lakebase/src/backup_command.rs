@@ -14,7 +14,7 @@ use remote_storage::{Obstacle, RemoteStorage};
 use serde_json::json;
 
 use crate::{
-    CommandResult, prove_command, restore_command, start_log, store,
+    CommandResult, prove_command, restore_command, start_log, store, stream_command,
     transfer_progress::{ProgressArguments, with_progress},
 };
 
@@ -39,6 +39,9 @@ pub(crate) enum Command {
     Prove(prove_command::Arguments),
     /// Make a new lakebase of a backup, as `lakebase import` does of a PGDATA
     Restore(restore_command::Arguments),
+    /// Decide who may write: the lakebase that ships its WAL to the backups, or a standby
+    #[command(subcommand)]
+    Stream(stream_command::Command),
 }
 
 /// Whose backups to read.
@@ -122,6 +125,7 @@ pub(crate) fn run(command: &Command) -> CommandResult {
         Command::Prune(arguments) => prune(arguments),
         Command::Prove(arguments) => prove_command::run(arguments),
         Command::Restore(arguments) => restore_command::run(arguments),
+        Command::Stream(command) => stream_command::run(command),
     }
 }
 
@@ -214,15 +218,22 @@ fn list(source: &Source, as_json: bool) -> CommandResult {
     last.map_or(Ok(()), |fault| Err(fault.into()))
 }
 
-/// Prints the backups of one lakebase, or adds them to `json`. Returns the faults of its records.
+/// Prints the backups of one lakebase, or adds them to `json`. Returns the faults of its records and its stream.
 fn list_one(backups: &Backups, json: Option<&mut Vec<serde_json::Value>>) -> Result<Vec<BackupError>, BackupError> {
-    let (cluster, (record, faults)) = (backups.cluster().to_string(), backups.newest_sound()?);
+    let (cluster, (record, mut faults)) = (backups.cluster().to_string(), backups.newest_sound()?);
+    let reach =
+        record.as_ref().and_then(|record| backups.reach(record, None).map_err(|fault| faults.push(fault)).ok()?);
     let (name, kept) = record.map(|record| (record.name, record.kept)).unwrap_or_default();
     let holds = backups.holds()?.into_iter().filter(|hold| hold.expires == 0);
     let damaged = backups.marked()?;
     if let Some(lakebases) = json {
         let holds: Vec<_> = holds.map(|hold| json!({"number": hold.backup, "by": hold.holder.to_string()})).collect();
-        lakebases.push(json!({"cluster": cluster, "name": name, "backups": kept, "holds": holds, "damaged": damaged}));
+        let mut lakebase =
+            json!({"cluster": cluster, "name": name, "backups": kept, "holds": holds, "damaged": damaged});
+        if let Some(reach) = reach {
+            lakebase["stream"] = reach.json();
+        }
+        lakebases.push(lakebase);
         return Ok(faults);
     }
     println!("lakebase {cluster} {}", name.escape_debug());
@@ -231,6 +242,9 @@ fn list_one(backups: &Backups, json: Option<&mut Vec<serde_json::Value>>) -> Res
         let commit = newest_commit.map_or_else(|| "-".to_owned(), String::from);
         let (size, until) = (mebibytes(bytes), kept_text(&backup));
         println!("{number:>6}  {created:.19}  {commit:27}  {size:>12}  {oldest_lsn} to {lsn}{until}");
+    }
+    if let Some(reach) = reach {
+        println!("{reach}");
     }
     for object in damaged {
         println!("{object} was found damaged or archived: the next backup tries to repair it");

@@ -17,6 +17,7 @@ pub(crate) fn run() -> CommandResult {
             "compute": keys::<compute::Config>(),
             "pageserver": keys::<pageserver::Config>(),
             "safekeeper": keys::<safekeeper::config::Config>(),
+            "shipper": keys::<shipper::Config>(),
         },
         "refused_settings": {
             "fixed": ([settings::FIXED_SETTINGS, settings::FIXED_SINCE_18].concat()),

@@ -50,7 +50,7 @@ pub(crate) struct Arguments {
     /// With --backup: UUID of the lakebase that was backed up, if the store has several
     #[arg(long, value_name = "UUID", conflicts_with = "object_storage")]
     of: Option<ClusterId>,
-    /// With --backup: which backup; without it, the one that has --at, or the newest
+    /// With --backup: which backup; without it, the one that has --at, or the newest with its stream
     #[arg(long, value_name = "N", conflicts_with = "object_storage")]
     number: Option<u64>,
     /// Page port of each shard's page server, as in 0=ps-0:7003; without it object storage alone is read: for a lakebase
@@ -112,12 +112,18 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
 }
 
 fn from_backup(arguments: Arguments, url: &str, progress: &dyn Progress) -> Result<Exported, Failure> {
-    let chosen = ChosenBackup::choose(Backups::open(url, arguments.of)?, arguments.number, arguments.at)?;
-    let _hold = chosen.hold()?;
+    let (chosen, _hold) =
+        ChosenBackup::choose_and_hold(&Backups::open(url, arguments.of)?, arguments.number, arguments.at)?;
     let mounted = chosen.mount(chosen.backups.cluster(), &arguments.scratch)?;
     let arguments = Arguments { at: chosen.at, scratch: mounted.scratch.path().to_owned(), ..arguments };
     progress.wait(&format!("reading backup {}", chosen.record.summary().number));
-    from_storage(&arguments, &mounted.url, &mounted.description, progress).map_err(|failure| chosen.explain(failure))
+    let stream = chosen.replay(progress)?.map(|replay| (replay, chosen.at));
+    let (cluster, may_end_early) = (&mounted.description, chosen.reach.is_none());
+    StoredShards::serve(&mounted.url, cluster, &arguments.scratch, stream, progress)
+        .and_then(|stored| {
+            write(&arguments, cluster, &stored.addresses, Some(stored.tls.clone()), may_end_early, progress)
+        })
+        .map_err(|failure| chosen.explain(failure))
 }
 
 fn from_storage(
@@ -126,8 +132,8 @@ fn from_storage(
     cluster: &ClusterDescription,
     progress: &dyn Progress,
 ) -> Result<Exported, Failure> {
-    let stored = StoredShards::serve(url, cluster, &arguments.scratch, progress)?;
-    write(arguments, cluster, &stored.addresses, Some(stored.tls.clone()), progress)
+    let stored = StoredShards::serve(url, cluster, &arguments.scratch, None, progress)?;
+    write(arguments, cluster, &stored.addresses, Some(stored.tls.clone()), true, progress)
 }
 
 fn from_page_servers(
@@ -139,20 +145,22 @@ fn from_page_servers(
     // position: one that was offline still has to catch up.
     let arguments = Arguments { at: arguments.at.or(Some(Moment::Time(i64::MAX))), ..arguments };
     let tls = arguments.tls.files().map(Tls::load).transpose()?;
-    write(&arguments, cluster, &arguments.shards, tls, progress)
+    write(&arguments, cluster, &arguments.shards, tls, false, progress)
 }
 
+/// `may_end_early`: the page servers may lack commits before `--at`, so a time after their last commit is refused.
 fn write(
     arguments: &Arguments,
     cluster: &ClusterDescription,
     shards: &[(u32, String)],
     tls: Option<Tls>,
+    may_end_early: bool,
     progress: &dyn Progress,
 ) -> Result<Exported, Failure> {
     let export = Export {
         to: arguments.to.clone(),
         at: arguments.at,
-        from_storage: arguments.shards.is_empty(),
+        from_storage: may_end_early,
         requests_max: arguments.requests.into(),
         ..export_of(cluster, shards, tls)?
     };

@@ -30,7 +30,7 @@ const SHARED: &[Shared] = &[
     Shared {
         name: "backup",
         options: &["--from", "--object-storage"],
-        subcommands: &["prove", "prune", "restore", "help"],
+        subcommands: &["prove", "prune", "restore", "stream", "help"],
     },
     Shared { name: "export", options: &["--to"], subcommands: &[] },
 ];
@@ -139,7 +139,8 @@ mod tests {
         for shared in SHARED {
             let command = engine.find_subcommand(shared.name).unwrap();
             let marks = |option: &clap::Arg| shared.options.contains(&&*format!("--{}", option.get_long().unwrap()));
-            for leaf in command.get_subcommands().chain([command]).filter(|leaf| !leaf.has_subcommands()) {
+            let inner = command.get_subcommands().flat_map(|inner| inner.get_subcommands().chain([inner]));
+            for leaf in inner.chain([command]).filter(|leaf| !leaf.has_subcommands()) {
                 let by_id = |id| leaf.get_arguments().find(|option| option.get_id() == id).unwrap();
                 let alone = leaf.get_arguments().any(|option| option.is_required_set() && marks(option));
                 let in_group =

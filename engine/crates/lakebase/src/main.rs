@@ -30,12 +30,14 @@ mod restore_command;
 mod status;
 mod store;
 mod stored_shards;
+mod stream_command;
 mod transfer_progress;
 mod upgrade_command;
 
 use std::{ffi::OsString, process::ExitCode};
 
 use backup_store::BackupError;
+use backup_stream::Refusal;
 use clap::{Parser, Subcommand};
 use pgtypes::{BranchId, ClusterId};
 use remote_storage::StorageError;
@@ -60,12 +62,14 @@ enum Command {
     Pageserver(process::Arguments),
     /// Run a compute agent: supervises one PostgreSQL and brings its WAL to the safekeepers
     Compute(process::Arguments),
+    /// Run a shipper: adds committed WAL to the stream beside the backups, each second
+    Shipper(process::Arguments),
     /// Test whether the engine can keep the data of a PostgreSQL, such as a new minor release
     ///
     /// Runs a short workload in a scratch database, replays its WAL, and compares the pages. Touches no lakebase. A compute does the
     /// same before it starts a minor release that the engine was not tested with.
     CheckPostgres(check_postgres_command::Arguments),
-    /// Print the keys of the three configuration files as JSON: meaning, default, and whether a change needs a restart
+    /// Print the keys of the members' configuration files as JSON: meaning, default, and whether a change needs a restart
     ///
     /// Also prints the PostgreSQL settings that a compute refuses, and the engine's constants that an operator needs.
     ConfigKeys,
@@ -131,6 +135,8 @@ struct LogArguments {
 const DENIED: u8 = 77;
 /// Exit status if object storage has no such lakebase or backup: `EX_NOINPUT`.
 const NO_LAKEBASE: u8 = 66;
+/// Exit status if the stream is sealed for another lakebase: `EX_CANTCREAT`.
+const SEALED: u8 = 73;
 
 type CommandResult = Result<(), Box<dyn std::error::Error>>;
 
@@ -149,6 +155,7 @@ fn main() -> ExitCode {
         Command::Backup(command) => backup_command::run(&command),
         Command::Remove(arguments) => remove_command::run(&arguments),
         Command::Compute(arguments) => arguments.run_compute(),
+        Command::Shipper(arguments) => arguments.run_shipper(),
         Command::CheckPostgres(arguments) => check_postgres_command::run(&arguments),
         Command::ConfigKeys => config_keys::run(),
         Command::AdminSchemas => admin_schemas::run(),
@@ -201,6 +208,7 @@ fn exit_code(error: &(dyn std::error::Error + 'static)) -> ExitCode {
             Some(error) if error.is_denied() => Some(ExitCode::from(DENIED)),
             _ if cause.is::<store::NoLakebase>() => Some(ExitCode::from(NO_LAKEBASE)),
             _ if matches!(cause.downcast_ref(), Some(BackupError::NoBackup(_))) => Some(ExitCode::from(NO_LAKEBASE)),
+            _ if matches!(cause.downcast_ref(), Some(Refusal::Sealed(_))) => Some(ExitCode::from(SEALED)),
             _ => None,
         })
         .unwrap_or(ExitCode::FAILURE)

@@ -1,13 +1,18 @@
 //! Chooses a backup, and makes it readable for a page server in this process. For `backup restore` and `export --backup`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use backup_store::{Backups, ReadingHold, Record, Summary, choose, nearest_earlier};
+use backup_store::{
+    BackupError, Backups, Reach, ReadingHold, Record, Replay, Summary, Time, choose, is_behind_newest, nearest_earlier,
+};
 use pgtypes::ClusterId;
 use remote_storage::{ClusterDescription, RemoteStorage};
-use transfer::{Scratch, export::Moment};
+use transfer::{Progress, Scratch, export::Moment};
 
 use crate::stored_shards::Failure;
+
+/// How often a newer backup may appear before the newest is held. Then a replay may miss objects, and says so.
+const HOLD_ATTEMPTS_MAX: u32 = 3;
 
 /// A backup, and how far to read it.
 pub(crate) struct ChosenBackup {
@@ -15,6 +20,8 @@ pub(crate) struct ChosenBackup {
     pub(crate) record: Record,
     /// `None`: all of it.
     pub(crate) at: Option<Moment>,
+    /// `None`: the backup is read without the stream.
+    pub(crate) reach: Option<Reach>,
     /// The backups among which it was chosen.
     kept: Vec<Summary>,
 }
@@ -26,20 +33,76 @@ pub(crate) struct MountedBackup {
     pub(crate) scratch: Scratch,
 }
 
+impl MountedBackup {
+    /// The local store for the objects that its page server writes.
+    pub(crate) fn written(&self) -> PathBuf {
+        self.scratch.path().join("written")
+    }
+}
+
 impl ChosenBackup {
-    /// Takes backup `number`, or else the one that has `at`, or else the newest.
+    /// Like [`ChosenBackup::choose`], and holds the backup and its stream against pruning.
+    pub(crate) fn choose_and_hold(
+        backups: &Backups,
+        number: Option<u64>,
+        at: Option<Moment>,
+    ) -> Result<(ChosenBackup, ReadingHold), Failure> {
+        let mut attempt = 1;
+        loop {
+            let chosen = ChosenBackup::choose(backups.clone(), number, at)?;
+            let hold = backups.hold_for_reading(&chosen.record)?;
+            // Pruning that has not seen the hold keeps only the stream of the newest backup.
+            let is_held = chosen.reach.is_none() || backups.newest_number()? == Some(chosen.record.summary().number);
+            if is_held || attempt == HOLD_ATTEMPTS_MAX {
+                return Ok((chosen, hold));
+            }
+            attempt += 1;
+        }
+    }
+
+    /// Takes backup `number`, or else the one that has `at`, or else the newest with the stream.
     pub(crate) fn choose(backups: Backups, number: Option<u64>, at: Option<Moment>) -> Result<ChosenBackup, Failure> {
         let record = backups.record(number)?;
-        let Some(at) = at else { return Ok(ChosenBackup { backups, record, at, kept: Vec::new() }) };
+        let reach = || match number.map_or_else(|| backups.reach(&record, None), |_| Ok(None)) {
+            Err(damage @ BackupError::StreamDamaged { .. }) => Err(BackupError::Refused(format!(
+                "{damage}; remove that object to give it up, or restore backup {} alone with --number",
+                record.summary().number
+            ))),
+            reach => reach,
+        };
+        let Some(at) = at else { return Ok(ChosenBackup { reach: reach()?, backups, record, at, kept: Vec::new() }) };
         // A number settles which log is meant.
         let named = Summary { branched: None, ..record.summary() };
         let among = if number.is_some() { vec![named] } else { record.kept.clone() };
-        let choice = choose(&among, &backups.quiet_marks()?, at)?;
-        Ok(ChosenBackup { record: backups.record(Some(choice.number))?, backups, at: choice.at, kept: record.kept })
+        let refusal = match choose(&among, &backups.quiet_marks()?, at) {
+            Ok(choice) => {
+                let chosen = backups.record(Some(choice.number))?;
+                return Ok(ChosenBackup { record: chosen, backups, at: choice.at, reach: None, kept: record.kept });
+            }
+            Err(refusal) => refusal,
+        };
+        let reach = if is_behind_newest(&among, at) { reach()? } else { None }.ok_or(refusal)?;
+        let is_reached = match at {
+            Moment::Position(lsn) => lsn <= reach.lsn(),
+            Moment::Time(time) => Some(Time::of_postgres(time)) <= reach.complete_at(),
+        };
+        if !is_reached {
+            return Err(
+                format!("the moment is after all that is backed up: {reach}; give an earlier one, or none").into()
+            );
+        }
+        Ok(ChosenBackup { backups, at: Some(at), reach: Some(reach), kept: record.kept.clone(), record })
     }
 
-    pub(crate) fn hold(&self) -> Result<ReadingHold, Failure> {
-        Ok(self.backups.hold_for_reading(&self.record)?)
+    /// The WAL to replay over the backup, if there is any. Says how far it reaches.
+    pub(crate) fn replay(&self, progress: &dyn Progress) -> Result<Option<Replay>, Failure> {
+        let Some(reach) = &self.reach else { return Ok(None) };
+        eprintln!("lakebase: {reach}");
+        let replay = self.backups.replay(reach)?;
+        if let Some(replay) = &replay {
+            progress.wait(&format!("replaying up to {} MiB of WAL", replay.bytes().div_ceil(1 << 20)));
+        }
+        Ok(replay)
     }
 
     /// Mounts the backup as lakebase `cluster`, below `scratch`.

@@ -1,4 +1,4 @@
-//! The commands `lakebase safekeeper`, `lakebase pageserver` and `lakebase compute`, which run the engine's processes.
+//! The commands `lakebase safekeeper`, `pageserver`, `compute` and `shipper`, which run the engine's processes.
 
 use std::path::PathBuf;
 
@@ -30,6 +30,11 @@ impl Arguments {
     pub(crate) fn run_compute(&self) -> CommandResult {
         let config = compute::Config::load(&self.config)?;
         self.run(config.log_format, || Ok(compute::run(config)?))
+    }
+
+    pub(crate) fn run_shipper(&self) -> CommandResult {
+        let config = shipper::Config::load(&self.config)?;
+        self.run(config.log_format, || shipper::run(config))
     }
 
     /// Runs the process with its configuration, which is valid. With `--check`, only reports that it is.

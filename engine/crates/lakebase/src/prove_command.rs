@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct Arguments {
     #[command(flatten)]
     source: Source,
-    /// Which backup; the newest without it
+    /// Which backup; without it, the newest with its stream
     #[arg(long, value_name = "N")]
     number: Option<u64>,
     /// Directory with the `postgres` program. Give one for each major if the backup may be from before an upgrade
@@ -76,7 +76,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         database: arguments.database.clone(),
         scratch: existing("--scratch", &arguments.scratch)?,
     };
-    let Proven { backup, relations, layers, warning } =
+    let Proven { backup, stream, relations, layers, warning } =
         with_progress(&arguments.progress, move |progress| backup_proof::prove(&proof, progress))?
             .map_err(|failure| -> Box<dyn std::error::Error> { failure })?;
     let took = began.elapsed();
@@ -85,7 +85,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         backup.number,
         took.as_secs_f64()
     );
-    let report = json!({
+    let mut report = json!({
         "number": backup.number,
         "newest_commit": backup.newest_commit,
         "relations": relations,
@@ -93,6 +93,10 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         "warning": warning,
         "took_ms": took.as_millis(),
     });
+    if let Some(reach) = stream {
+        println!("{reach}");
+        report["stream"] = reach.json();
+    }
     write_report(arguments.report.as_deref(), &report)
 }
 

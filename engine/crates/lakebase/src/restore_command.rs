@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     /// As of when: a position (1/5A28D0) or a time with its zone (2026-11-27T18:30:00Z); without it, all that the backup has
     #[arg(long, value_name = "LSN|TIME")]
     at: Option<Moment>,
-    /// Which backup; without it, the one that has --at, or the newest
+    /// Which backup; without it, the one that has --at, or the newest with its stream
     #[arg(long, value_name = "N")]
     number: Option<u64>,
     /// Where the new lakebase keeps its pages, as in `lakebase import`
@@ -47,7 +47,10 @@ pub(crate) struct Arguments {
     /// For a verification, which holds the backup itself and throws the lakebase away: copy nothing
     #[arg(long, hide = true, conflicts_with = "copy_first")]
     temporary: bool,
-    /// Directory for layers on their way, up to 2 GiB
+    /// For a verification: replay the stream up to this object
+    #[arg(long, hide = true, value_name = "N", requires = "temporary", conflicts_with = "at")]
+    stream_through: Option<u64>,
+    /// Directory for layers on their way: up to 2 GiB, and those made of the stream
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
     scratch: PathBuf,
     #[command(flatten)]
@@ -70,8 +73,14 @@ fn restore(arguments: &Arguments, progress: &dyn Progress) -> Result<ClusterDesc
         cluster: arguments.cluster.unwrap_or_else(|| ClusterId(uuid::Uuid::new_v4().into_bytes())),
         branch: arguments.branch.unwrap_or_else(|| BranchId(uuid::Uuid::new_v4().into_bytes())),
     };
-    let chosen = ChosenBackup::choose(arguments.source.open()?, arguments.number, arguments.at)?;
-    let hold = (!arguments.temporary).then(|| chosen.hold()).transpose()?;
+    let (backups, number, at) = (arguments.source.open()?, arguments.number, arguments.at);
+    let (mut chosen, hold) = match arguments.temporary {
+        true => (ChosenBackup::choose(backups, number, at)?, None),
+        false => ChosenBackup::choose_and_hold(&backups, number, at).map(|(chosen, hold)| (chosen, Some(hold)))?,
+    };
+    if arguments.stream_through.is_some() {
+        chosen.reach = chosen.backups.reach(&chosen.record, arguments.stream_through)?;
+    }
     let storage = RemoteStorage::open(&arguments.object_storage)?;
     check_new(&storage, log, &chosen)?;
     let copying = match &hold {
@@ -86,11 +95,13 @@ fn restore(arguments: &Arguments, progress: &dyn Progress) -> Result<ClusterDesc
     let mounted = chosen.mount(log.cluster, &arguments.scratch)?;
     let span = |index| Span { shard: ShardId(index), range: HashRange::even_part(index, arguments.shards) };
     let spans = (0..arguments.shards).map(|index| span(index).into()).collect();
-    let (branch, shards) = stored_shards::branch(&mounted, log.branch, chosen.at, spans, progress)
-        .map_err(|failure| chosen.explain(failure))?;
+    let (branch, shards) =
+        stored_shards::branch(&mounted, chosen.replay(progress)?, log.branch, chosen.at, spans, progress)
+            .map_err(|failure| chosen.explain(failure))?;
     let (lsn, scratch) = (branch.lsn, arguments.scratch.clone());
     let commit = Time::of_unix_ms(branch.commit_ms).map_or_else(String::new, |time| format!(", last commit {time}"));
-    let restore = Restore { storage, cluster: log.cluster, branch, shards, copying, scratch };
+    let restore =
+        Restore { storage, cluster: log.cluster, branch, shards, replayed: mounted.written(), copying, scratch };
     let description = chosen.backups.restore(&chosen.record, restore, progress)?;
     let (number, of) = (chosen.record.summary().number, chosen.backups.cluster());
     eprintln!("lakebase: backup {number} of lakebase {of} is restored as of {lsn}{commit}");

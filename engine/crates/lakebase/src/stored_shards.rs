@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use backup_store::FirstShard;
+use backup_store::{FirstShard, Replay};
 use identity::{Role, Tls, TlsFiles};
 use member_files::{LogFormat, TlsConfig, TlsMode};
 use pageserver::{
@@ -44,7 +44,7 @@ pub(crate) struct StoredShards {
 }
 
 impl StoredShards {
-    /// Starts the page servers, and waits until each has read the archived WAL.
+    /// Starts the page servers, and waits until each has read the archived WAL, and `stream` up to its moment.
     ///
     /// # Errors
     /// Object storage does not answer, objects are missing, the scratch directory is full, or the user interrupts.
@@ -52,6 +52,7 @@ impl StoredShards {
         url: &str,
         cluster: &ClusterDescription,
         scratch: &Path,
+        stream: Option<(Replay, Option<Moment>)>,
         progress: &dyn Progress,
     ) -> Result<StoredShards, Failure> {
         let scratch = Scratch::create(scratch, cluster.cluster)?;
@@ -65,9 +66,10 @@ impl StoredShards {
             let directory = scratch.path().join(format!("shard-{}", shard.shard));
             let config = config(url, cluster, shard, directory.join("layers"), Some(&server));
             let (number, said) = (shard.shard, said.clone());
+            let stream = stream.clone().map(|(replay, at)| (replay, wanted(at)));
             thread::Builder::new().name(format!("shard-{number}")).spawn(move || {
                 let ready = |port| drop(said.send((number, Ok(port))));
-                if let Err(error) = pageserver::serve_stored(config, &directory.join("written"), ready)
+                if let Err(error) = pageserver::serve_stored(config, &directory.join("written"), stream, ready)
                     && said.send((number, Err(error.to_string()))).is_err()
                 {
                     // The shard failed after it had started. Its readers see only that the connection ended, so print the reason.
@@ -90,12 +92,13 @@ impl StoredShards {
     }
 }
 
-/// Derives the first `shards` of a branch `id` that begins with a backup as of `at`.
+/// Derives the first `shards` of a branch `id` that begins with a backup and its `stream` as of `at`.
 ///
 /// # Errors
 /// The backup lacks the moment or is damaged, or the user interrupts.
 pub(crate) fn branch(
     backup: &MountedBackup,
+    stream: Option<Replay>,
     id: BranchId,
     at: Option<Moment>,
     shards: Vec<ShardRange>,
@@ -103,23 +106,29 @@ pub(crate) fn branch(
 ) -> Result<(Branch, Vec<FirstShard>), Failure> {
     let MountedBackup { url, description, scratch } = backup;
     let config = config(url, description, &description.shards[0], scratch.path().join("layers"), None);
-    let config = Config { cache_bytes: BRANCH_CACHE_BYTES, ..config };
-    let writes = scratch.path().join("written");
-    let at = match at {
-        None => Wanted::Newest,
-        Some(Moment::Position(lsn)) => Wanted::Position(lsn),
-        Some(Moment::Time(time)) => Wanted::Time(time),
-    };
+    let mut config = Config { cache_bytes: if stream.is_some() { CACHE_BYTES } else { BRANCH_CACHE_BYTES }, ..config };
+    if stream.is_some() {
+        config.fit_into_disk();
+    }
+    let (writes, at) = (backup.written(), wanted(at));
     let (said, hear) = mpsc::channel();
     // The receiver is gone only after an interrupt.
     thread::Builder::new()
-        .spawn(move || drop(said.send(pageserver::branch_stored(config, &writes, id, at, shards))))?;
+        .spawn(move || drop(said.send(pageserver::branch_stored(config, &writes, stream, id, at, shards))))?;
     loop {
         match hear.recv_timeout(LOOK) {
             Err(mpsc::RecvTimeoutError::Timeout) if progress.is_interrupted() => return Err("interrupted".into()),
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             answer => return answer?,
         }
+    }
+}
+
+fn wanted(at: Option<Moment>) -> Wanted {
+    match at {
+        None => Wanted::Newest,
+        Some(Moment::Position(lsn)) => Wanted::Position(lsn),
+        Some(Moment::Time(time)) => Wanted::Time(time),
     }
 }
 

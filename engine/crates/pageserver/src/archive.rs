@@ -66,7 +66,10 @@ async fn take_segments(owner: &Owner) -> Result<WalFilter, String> {
 }
 
 /// Feeds WAL to the filter, and ingests the resulting batches.
-async fn take(owner: &Owner, filter: &mut WalFilter, mut wal: &[u8], commit_lsn: Lsn) -> Result<(), FeedError> {
+///
+/// # Errors
+/// The WAL is damaged, or the process stops.
+pub async fn take(owner: &Owner, filter: &mut WalFilter, mut wal: &[u8], commit_lsn: Lsn) -> Result<(), FeedError> {
     while !wal.is_empty() {
         let fed = filter.feed(wal)?;
         wal = &wal[fed..];

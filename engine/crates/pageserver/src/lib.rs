@@ -48,6 +48,7 @@ mod process;
 mod progress;
 mod questions;
 mod read;
+mod replay;
 mod routes;
 mod scratch;
 mod served_page;

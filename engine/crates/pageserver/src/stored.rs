@@ -1,10 +1,10 @@
 //! Reads a shard from object storage alone, for a backup or a lakebase whose safekeepers are lost. It reads WAL only from the
-//! archive, has no writer to fence, and writes nothing to object storage.
+//! archive or a backup's stream, has no writer to fence, and writes nothing to object storage.
 
-use std::path::Path;
+use std::{path::Path, rc::Rc};
 
 use admin::ApiError;
-use backup_store::FirstShard;
+use backup_store::{FirstShard, Replay};
 use driver::Listener;
 use identity::Tls;
 use pgtypes::BranchId;
@@ -19,6 +19,8 @@ use crate::{
     data_dir::DataDir,
     flush,
     moment::{Wanted, unix_ms},
+    owner::Owner,
+    replay::take_stream,
     server, start,
     start_error::{StartError, doing},
     storage,
@@ -29,14 +31,19 @@ use crate::{
 const GENERATIONS_AHEAD: u64 = 1 << 20;
 
 /// Serves the shard's pages on a port until the process stops. Calls `ready` with the port once everything in the archive is
-/// ingested. One process may serve several shards, each on its own thread.
+/// ingested, and `stream` up to its moment. One process may serve several shards, each on its own thread.
 ///
 /// Ignores `config.generation` and `config.safekeepers`, and reads the certificate only once. `writes` is a directory for the
 /// objects that a page server would write to object storage.
 ///
 /// # Errors
 /// [`StartError`].
-pub fn serve_stored(mut config: Config, writes: &Path, ready: impl FnOnce(u16)) -> Result<(), StartError> {
+pub fn serve_stored(
+    mut config: Config,
+    writes: &Path,
+    stream: Option<(Replay, Wanted)>,
+    ready: impl FnOnce(u16),
+) -> Result<(), StartError> {
     let (driver, storage, data_dir) = open(&mut config, writes)?;
     let tls = config.tls_files().map_err(StartError::Config)?.map(Tls::load_once).transpose()?;
     let pages = driver::bind(&config.listen.pages).map_err(doing("page port"))?;
@@ -44,12 +51,11 @@ pub fn serve_stored(mut config: Config, writes: &Path, ready: impl FnOnce(u16)) 
     let served = driver::run_core(async move {
         let (process, _, _jobs) = start::process(config, driver, tls, port);
         let owner = attach::attach(&process, storage, &data_dir).await?;
-        // Does not start the task that freezes layers by age: a copied database in the last layer would be written out as a
-        // whole.
-        driver::spawn(storage::carry_out(owner.clone()));
-        driver::spawn(flush::write(owner.clone()));
-        driver::spawn(flush::upload(owner.clone()));
+        write_layers(&owner);
         all_of_archive(&owner).await.map_err(StartError::Storage)?;
+        if let Some((replay, until)) = stream {
+            take_stream(&owner, replay, until).await.map_err(StartError::Storage)?;
+        }
         driver::spawn(server::accept(owner.clone(), Listener::attach(pages).map_err(doing("page port"))?));
         ready(port);
         owner.tasks.until_stopping().await;
@@ -59,13 +65,14 @@ pub fn serve_stored(mut config: Config, writes: &Path, ready: impl FnOnce(u16)) 
 }
 
 /// Derives the first `shards` of a branch `id` from a shard that has all hashes. Opens no port, and leaves it to the caller to store
-/// the result. Otherwise like [`serve_stored`].
+/// the result, with the layers that `stream` has left in `writes`. Otherwise like [`serve_stored`].
 ///
 /// # Errors
 /// The shard lacks the moment, or its layers are damaged.
 pub fn branch_stored(
     mut config: Config,
     writes: &Path,
+    stream: Option<Replay>,
     id: BranchId,
     at: Wanted,
     shards: Vec<ShardRange>,
@@ -78,6 +85,16 @@ pub fn branch_stored(
             Some((layer, cause)) => format!("layer {layer} is lost: {cause}"),
             None => error.message,
         };
+        if let Some(replay) = stream {
+            if owner.storage.holds_uploads() {
+                return Err(refusal(ApiError::unavailable("the lengths of its relations cannot be read")).into());
+            }
+            write_layers(&owner);
+            take_stream(&owner, replay, at).await?;
+            if owner.flush().await.is_none() {
+                return Err(owner.tasks.take_failure().unwrap_or(StartError::Stopped).into());
+            }
+        }
         let lsn = match at {
             Wanted::Position(lsn) => lsn,
             Wanted::Time(time) => owner.position_of(time).await.map_err(refusal)?,
@@ -91,6 +108,14 @@ pub fn branch_stored(
         let shards = owner.first_shards(&branch, &parents).await.map_err(refusal)?;
         Ok((branch, shards))
     })?
+}
+
+/// Starts the tasks that store what is ingested. Layers are not frozen by age: a copied database in the last layer would be written
+/// out as a whole.
+fn write_layers(owner: &Rc<Owner>) {
+    driver::spawn(storage::carry_out(owner.clone()));
+    driver::spawn(flush::write(owner.clone()));
+    driver::spawn(flush::upload(owner.clone()));
 }
 
 /// Opens the store for reading, and sets the generation in `config`.

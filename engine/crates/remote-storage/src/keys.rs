@@ -112,7 +112,8 @@ pub(crate) fn versioned(log: LogId, shard: ShardId, kind: Kind, version: Manifes
     format!("{}/{:016x}-{sequence:016x}", directory(log, shard, kind), generation.0)
 }
 
-pub(crate) fn layer(cluster: ClusterId, id: LayerId) -> String {
+/// The key of a layer in the store of lakebase `cluster`.
+pub fn layer(cluster: ClusterId, id: LayerId) -> String {
     let log = LogId { cluster, branch: id.branch };
     format!("{}/{:016x}-{:016x}", directory(log, id.shard, Kind::Layers), id.generation.0, id.number)
 }

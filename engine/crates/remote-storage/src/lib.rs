@@ -51,7 +51,7 @@ pub use crate::{
     claim::ClaimNonce,
     cluster::{CLUSTER_VERSION, ClusterDescription, ClusterError, ShardRange, text},
     error::{Obstacle, StorageError},
-    keys::ManifestVersion,
+    keys::{ManifestVersion, layer as layer_key},
     metrics::{LATENCY_BUCKETS, Metrics, Operation, OperationMetrics},
     open::OpenError,
     remove_lakebase::{RemovedObjects, remove_lakebase},

@@ -12,7 +12,7 @@ use object_store::{
 
 use crate::{
     LISTED_MAX, ObjectInfo,
-    backend::{Backend, Writes},
+    backend::{Backend, Writes, unblock},
     error::{AttemptError, StorageError},
     metrics::Operation,
     storage::Context,
@@ -20,6 +20,9 @@ use crate::{
 
 /// Pages of one list, empty ones included. A list with more fails.
 const PAGES_MAX: usize = 100_000;
+
+/// Keys of a page when only the first name is wanted. A few more than one save requests where other objects come first.
+const FIRST_KEYS: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
@@ -55,6 +58,26 @@ impl Context {
         // Azure may name a directory again on the next page.
         names.dedup();
         Ok(names)
+    }
+
+    /// The lowest name in a directory that is `wanted`.
+    pub(crate) async fn first_name(
+        &self,
+        directory: &str,
+        wanted: fn(&str) -> bool,
+    ) -> Result<Option<String>, StorageError> {
+        let search = async {
+            let mut token = None;
+            for _ in 0..PAGES_MAX {
+                let attempt = |_| self.backend.first_name(directory, wanted, token.clone());
+                match self.try_for(Operation::List, directory, self.policies.read, attempt).await? {
+                    (None, Some(next)) => token = Some(next),
+                    (name, _) => return Ok(name),
+                }
+            }
+            Err(StorageError::TooManyObjects { directory: directory.to_owned() })
+        };
+        self.counted(Operation::List, search).await
     }
 
     /// Joins pages until they have `enough` objects, or until the last one.
@@ -104,6 +127,34 @@ impl Backend {
                     Page { objects: objects.try_collect().await?, ..Page::default() }
                 }
             })
+        })
+        .await
+    }
+
+    /// The lowest name on one short page that is `wanted`, and the token for the next page.
+    async fn first_name(
+        &self,
+        directory: &str,
+        wanted: fn(&str) -> bool,
+        token: Option<String>,
+    ) -> Result<(Option<String>, Option<String>), AttemptError> {
+        let path = self.path(directory)?;
+        self.faulty(async {
+            match &self.writes {
+                Writes::Local(local) => {
+                    let (local, path) = (local.clone(), path.to_string());
+                    Ok((unblock(move || local.first_name(&path, wanted)).await?, None))
+                }
+                Writes::Service { pages, .. } => {
+                    let prefix = format!("{path}{DELIMITER}");
+                    let options =
+                        PaginatedListOptions { max_keys: Some(FIRST_KEYS), page_token: token, ..Default::default() };
+                    let listed = pages.list_paginated(Some(&prefix), options).await?;
+                    let keys = listed.result.objects.iter().map(|object| object.location.as_ref());
+                    let first = keys.filter_map(|key| key.strip_prefix(&prefix)).filter(|name| wanted(name)).min();
+                    Ok((first.map(str::to_owned), listed.page_token.filter(|token| !token.is_empty())))
+                }
+            }
         })
         .await
     }

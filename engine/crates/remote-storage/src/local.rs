@@ -98,6 +98,21 @@ impl LocalDirectory {
         result
     }
 
+    /// The lowest name in a directory that is `wanted`. Unlike a list, it reads no file's attributes. Blocks.
+    pub(crate) fn first_name(&self, key: &str, wanted: fn(&str) -> bool) -> Result<Option<String>, AttemptError> {
+        let directory = self.root.join(key);
+        let lowest = |mut entries: fs::ReadDir| {
+            entries.try_fold(None, |lowest: Option<String>, entry| {
+                let name = entry?.file_name().into_string().ok().filter(|name| wanted(name));
+                Ok(lowest.into_iter().chain(name).min())
+            })
+        };
+        match fs::read_dir(&directory).and_then(lowest) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            found => found.map_err(|error| failed(&directory, &error)),
+        }
+    }
+
     /// Removes a directory with its content; a missing one is no error. Blocks.
     pub(crate) fn remove(&self, key: &str) -> Result<(), AttemptError> {
         let directory = self.root.join(key);

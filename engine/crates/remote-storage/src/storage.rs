@@ -95,7 +95,15 @@ impl RemoteStorage {
     /// # Errors
     /// See [`OpenError`].
     pub fn open_backups(url: &str) -> Result<RemoteStorage, OpenError> {
-        RemoteStorage::start(url, open::open(url, &Environment::of_backups())?, RetryPolicies::default())
+        RemoteStorage::open_backups_with(url, RetryPolicies::default())
+    }
+
+    /// Opens a store for backups with other retry policies.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open_backups_with(url: &str, policies: RetryPolicies) -> Result<RemoteStorage, OpenError> {
+        RemoteStorage::start(url, open::open(url, &Environment::of_backups())?, policies)
     }
 
     /// Like [`RemoteStorage::open_backups`], but makes no directory: a misspelt or unmounted one must not look like an empty store.
@@ -251,9 +259,21 @@ impl RemoteStorage {
     }
 
     /// The first `count` objects of [`RemoteStorage::list`]. On a service, costs no more than reading these.
-    pub(crate) async fn list_first(&self, directory: &str, count: usize) -> Result<Vec<ObjectInfo>, StorageError> {
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn list_first(&self, directory: &str, count: usize) -> Result<Vec<ObjectInfo>, StorageError> {
         let directory = directory.to_owned();
         self.run(move |context| async move { context.list(&directory, count).await }).await
+    }
+
+    /// The lowest name in `directory` that is `wanted`. Cheap enough to be called each second, however many objects there are.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn first_name(&self, directory: &str, wanted: fn(&str) -> bool) -> Result<Option<String>, StorageError> {
+        let directory = directory.to_owned();
+        self.run(move |context| async move { context.first_name(&directory, wanted).await }).await
     }
 
     /// Names of the directories directly below `directory`, in order.

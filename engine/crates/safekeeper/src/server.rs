@@ -117,7 +117,7 @@ async fn greet(core: Rc<Core>, connection: Connection, greetings: Rc<Greetings>)
     let call = match hello.purpose {
         Purpose::Propose { .. } => Call::Propose,
         Purpose::Peer => Call::Peer,
-        Purpose::Read { .. } => Call::ReadWal,
+        Purpose::Read { .. } | Purpose::Ship => Call::ReadWal,
         Purpose::Feed { .. } => Call::Feed,
     };
     let caller = process.caller(connection.peer_certificate().as_deref());
@@ -206,13 +206,13 @@ async fn serve(core: Rc<Core>, connection: Connection, hello: Hello, client: Cli
     let purpose = match hello.purpose {
         Purpose::Propose { .. } => "propose",
         Purpose::Peer => "peer",
-        Purpose::Read { .. } => "read",
+        Purpose::Read { .. } | Purpose::Ship => "read",
         Purpose::Feed { .. } => "feed",
     };
     let _counted = process.metrics.count_connection(purpose);
     match hello.purpose {
         Purpose::Propose { hears_of_followers } => propose(&log, connection, client, hears_of_followers).await,
-        Purpose::Peer => answer_peer(&log, connection, client).await,
+        Purpose::Peer | Purpose::Ship => answer_requests(&log, connection, client, hello.purpose).await,
         Purpose::Read { begin_lsn } => stream(&log, connection, client, begin_lsn).await,
         Purpose::Feed { shard, generation, range, stripe_blocks, from } => {
             let striping = Striping { stripe_blocks };
@@ -296,13 +296,19 @@ async fn receive_proposals(log: &Rc<LogRunner>, id: u64, reader: &mut Reader, fr
     }
 }
 
-async fn answer_peer(log: &Rc<LogRunner>, mut connection: Connection, mut client: Client) {
+/// Answers a peer, or a shipper, which gets only committed WAL.
+async fn answer_requests(log: &Rc<LogRunner>, mut connection: Connection, mut client: Client, purpose: Purpose) {
+    let is_peer = purpose == Purpose::Peer;
     let farewell = loop {
         let request = match client.frames.next() {
             Ok(Some(frame)) => match decode(frame) {
                 Ok(Message::FetchWal(fetch)) => Some(fetch),
-                Ok(Message::AskBallot) => None,
-                Ok(other) => break (ErrorCode::BadMessage, format!("a peer may not send {:?}", other.message_type())),
+                Ok(Message::AskBallot) if is_peer => None,
+                Ok(Message::AskStatus) if !is_peer => None,
+                Ok(other) => {
+                    let sender = if is_peer { "peer" } else { "shipper" };
+                    break (ErrorCode::BadMessage, format!("a {sender} may not send {:?}", other.message_type()));
+                }
                 Err(error) => break (ErrorCode::BadMessage, error.to_string()),
             },
             Ok(None) => {
@@ -320,13 +326,14 @@ async fn answer_peer(log: &Rc<LogRunner>, mut connection: Connection, mut client
         }
         let mut out = Vec::new();
         let encoded = match request {
+            None if !is_peer => encode(&Message::Acceptor(AcceptorMessage::Status(log.status())), &mut out),
             None => {
                 let status = log.status();
                 let answer = BallotAnswer { ballot: status.ballot, writer: status.writer };
                 encode(&Message::BallotAnswer(answer), &mut out)
             }
             Some(fetch) => {
-                let reader = LogReader::Peer(fetch.ballot);
+                let reader = if is_peer { LogReader::Peer(fetch.ballot) } else { LogReader::Anyone };
                 match log.read(fetch.begin_lsn, fetch.end_lsn, MAX_APPEND_BYTES as usize, reader).await {
                     Ok(bytes) => {
                         let commit_lsn = log.with(|log| log.acceptor().commit_lsn());

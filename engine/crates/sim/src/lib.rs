@@ -1,6 +1,6 @@
 //! Runs the pure machines with simulated disks, networks, clocks and object storage, with random faults.
 //!
-//! There are two worlds: [`run`] simulates one seed of the log (writers and safekeepers), [`pages::run`] one of the page side.
+//! [`run`] simulates one seed of the log (writers and safekeepers), [`pages::run`] of the page side, [`stream::run`] of the stream.
 //! The crate promises that the same seed always gives the same trace. It may not touch real processes, files or sockets, nor be
 //! linked into products. For the log see `faults.rs` and `checker.rs`; for how to replay a seed, `docs/internals/testing.md`.
 #![forbid(unsafe_code)]
@@ -16,6 +16,7 @@ mod outcome;
 pub mod pages;
 mod random;
 mod safekeeper;
+pub mod stream;
 mod trace;
 pub mod uploads;
 mod world;

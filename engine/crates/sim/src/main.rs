@@ -9,15 +9,15 @@ use std::{
 
 use clap::{Parser, ValueEnum};
 use layers::Limits;
-use sim::{Counts, Outcome, Rules, pages::Cases, uploads::Load};
+use sim::{Counts, Outcome, Rules, pages::Cases, stream, uploads::Load};
 
 /// This many seeds of the page side have to reach each of its cases.
 const SEEDS_FOR_ALL_CASES: u64 = 2000;
 
-/// Plays the log and the page side of a lakebase over simulated disks, networks, clocks and object storage with faults.
+/// Plays the log, the page side and the stream of a lakebase over simulated disks, networks, clocks and object storage with faults.
 #[derive(Parser)]
 struct Arguments {
-    /// Play this world only, instead of both.
+    /// Play this world only, instead of all.
     #[arg(long)]
     world: Option<WorldName>,
     /// Play this seed only and print its trace hash.
@@ -35,7 +35,7 @@ struct Arguments {
     /// Check safety only: a lack of progress is no failure.
     #[arg(long)]
     safety: bool,
-    /// A mistake that the machines make: `src/planted.rs` of the crates `consensus` and `shardstore`.
+    /// A mistake that the machines make: `src/planted.rs` of the crates `consensus`, `shardstore` and `backup-stream`.
     #[cfg(feature = "planted-bugs")]
     #[arg(long, value_parser = plant)]
     planted: Option<String>,
@@ -59,6 +59,8 @@ enum WorldName {
     Log,
     /// Page servers and object storage.
     Pages,
+    /// Shippers, pruning and promotions.
+    Stream,
 }
 
 /// A simulated world with the statistics `C`.
@@ -70,6 +72,7 @@ struct World<C> {
 
 const LOG: World<Counts> = World { name: "log", run: sim::run, add: Counts::add };
 const PAGES: World<Cases> = World { name: "pages", run: sim::pages::run, add: Cases::add };
+const STREAM: World<stream::Cases> = World { name: "stream", run: stream::run, add: stream::Cases::add };
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
@@ -77,19 +80,26 @@ fn main() -> ExitCode {
         print_uploads();
         return ExitCode::SUCCESS;
     }
+    let plays = |world| arguments.world.is_none_or(|named| named == world);
     let mut passed = 0;
-    if arguments.world != Some(WorldName::Pages) {
+    if plays(WorldName::Log) {
         if LOG.play(&arguments).is_none() {
             return ExitCode::FAILURE;
         }
         passed += arguments.seeds;
     }
-    if arguments.world != Some(WorldName::Log) {
+    if plays(WorldName::Pages) {
         let Some(cases) = PAGES.play(&arguments) else { return ExitCode::FAILURE };
         let missed = cases.rarer_than(1);
         if arguments.seed.is_none() && arguments.seeds >= SEEDS_FOR_ALL_CASES && !arguments.safety && !missed.is_empty()
         {
             println!("pages: no seed has reached {missed:?}");
+            return ExitCode::FAILURE;
+        }
+        passed += arguments.seeds;
+    }
+    if plays(WorldName::Stream) {
+        if STREAM.play(&arguments).is_none() {
             return ExitCode::FAILURE;
         }
         passed += arguments.seeds;
@@ -127,7 +137,9 @@ fn print_uploads() {
 
 #[cfg(feature = "planted-bugs")]
 fn plant(name: &str) -> Result<String, &'static str> {
-    let is_known = consensus::Bug::plant(name).is_some() || shardstore::Bug::plant(name).is_some();
+    let is_known = consensus::Bug::plant(name).is_some()
+        || shardstore::Bug::plant(name).is_some()
+        || backup_stream::Bug::plant(name).is_some();
     is_known.then(|| name.to_owned()).ok_or("there is no such bug")
 }
 

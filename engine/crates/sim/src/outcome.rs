@@ -1,4 +1,4 @@
-//! What a run of either world is checked for, and its result.
+//! What a run of any world is checked for, and its result.
 
 use std::panic::{UnwindSafe, catch_unwind};
 

@@ -8,6 +8,7 @@ use std::{
 use crate::event::{Event, Time};
 
 /// A small, fast hash function (multiply and rotate) with the same result on every machine and in every process.
+#[derive(Default)]
 pub struct TraceHasher(u64);
 
 impl Hasher for TraceHasher {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sim::{Counts, Rules, pages, run};
+use sim::{Counts, Rules, pages, run, stream};
 
 #[test]
 fn seed_run_twice_gives_the_same_trace() {
@@ -60,4 +60,17 @@ fn seeds_of_the_page_side_are_clean_and_reach_all_cases() {
         totals.add(&outcome.counts);
     }
     assert_eq!(Vec::<pages::Case>::new(), totals.rarer_than(5), "{totals:?}");
+}
+
+/// The rules of numbering are only tested where pruned numbers are created again, and where commands race.
+#[test]
+fn seeds_of_the_stream_are_clean_repeatable_and_reach_all_cases() {
+    let (mut totals, mut hashes) = (stream::Cases::default(), BTreeSet::new());
+    for seed in 1..=2000 {
+        let outcome = stream::run(seed, Rules::All, false);
+        assert_eq!(None, outcome.broken, "seed {seed}");
+        assert!(seed > 40 || (hashes.insert(outcome.trace_hash) && outcome == stream::run(seed, Rules::All, false)));
+        totals.add(&outcome.counts);
+    }
+    assert_eq!(Vec::<stream::Case>::new(), totals.rarer_than(5), "{totals:?}");
 }

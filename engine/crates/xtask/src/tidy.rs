@@ -14,6 +14,7 @@ const PURE: &[&str] = &[
     "filter",
     "shard",
     "backup",
+    "backup-stream",
     "consensus",
     "logstore",
     "shardstore",

@@ -246,5 +246,23 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         "tls.key": "restart",
         "tls.mode": "restart",
     },
+    "shipper": {
+        "backup_after_bytes": "restart",
+        "backups": "restart",
+        "branch": "restart",
+        "cluster": "restart",
+        "listen": "restart",
+        "listen.admin": "restart",
+        "listen.metrics": "restart",
+        "log_format": "restart",
+        "safekeepers": "restart",
+        "safekeepers.append": "restart",
+        "tls": "restart",
+        "tls.ca": "restart",
+        "tls.certificate": "restart",
+        "tls.i_know_this_is_insecure": "restart",
+        "tls.key": "restart",
+        "tls.mode": "restart",
+    },
 }
 """For each role, the keys and tables of its file, and what a change needs: `restart`, `reload` or `next_start`."""

@@ -8,7 +8,7 @@ use std::{
 
 use consensus::message::AcceptorMessage;
 use pgtypes::{ClusterId, LogId, Lsn, SystemId};
-use wire::append::{ErrorCode, Hello, Message, Purpose, encode_to_vec};
+use wire::append::{ErrorCode, FetchWal, Hello, Message, Purpose, encode_to_vec};
 
 use crate::harness::{Cluster, SEGMENT_BYTES, START, Variant, Writer, eventually, hello, log};
 
@@ -107,6 +107,33 @@ fn wrong_greetings_are_refused_with_a_reason() {
         safekeeper.log_text().lines().filter(|line| line.contains("refused") && line.contains("WARN")).count();
     assert!((4..=refusals.len() + 2).contains(&warnings), "{warnings} lines:\n{}", safekeeper.log_text());
     assert_eq!(START, safekeeper.position("flush_lsn"));
+}
+
+/// A peer that names the present ballot gets WAL that may yet be replaced. In a backup's stream, that would be another history.
+#[test]
+fn shipper_gets_the_status_but_no_uncommitted_wal() {
+    let mut cluster = Cluster::new("ship", Variant::default());
+    let mut writer = Writer::elect(&cluster, 1);
+    let committed = writer.commit(1000);
+    writer.run(|_| cluster.safekeepers[0].position("commit_lsn") == committed);
+    cluster.safekeepers[1..].iter_mut().for_each(|other| other.kill());
+    let end = writer.write(1000);
+    writer.run(|_| cluster.safekeepers[0].position("flush_lsn") == end);
+
+    let mut shipper = cluster.safekeepers[0].greet(hello(Purpose::Ship));
+    shipper.stream.write_all(&encode_to_vec(&Message::AskStatus).unwrap()).unwrap();
+    let status = shipper.next(|message| match message {
+        Message::Acceptor(AcceptorMessage::Status(status)) => status,
+        other => panic!("{other:?}"),
+    });
+    let fetch = FetchWal { begin_lsn: START, end_lsn: end, ballot: status.ballot };
+    shipper.stream.write_all(&encode_to_vec(&Message::FetchWal(fetch)).unwrap()).unwrap();
+
+    assert_eq!((committed, end), (status.commit_lsn, status.flush.record_end));
+    shipper.next(|message| match message {
+        Message::WalData(data) => assert_eq!(committed, START.advance(data.bytes.len() as u64)),
+        other => panic!("{other:?}"),
+    });
 }
 
 /// Regression: a proposer that was killed in the middle of an append was reported as faulty.

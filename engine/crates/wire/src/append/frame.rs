@@ -48,6 +48,8 @@ pub enum MessageType {
     FetchWal = 0x20,
     /// Peer asks for the ballot, to learn a fence that it missed.
     AskBallot = 0x21,
+    /// Shipper asks for the status.
+    AskStatus = 0x22,
     /// Page server reports its progress.
     FeedProgress = 0x30,
     /// Acceptor introduces itself: its first answer.
@@ -76,7 +78,7 @@ pub enum MessageType {
 
 impl MessageType {
     /// Every type, for tests and fuzzing. The inputs of the fuzzer depend on the order: add new types at the end.
-    pub const ALL: [MessageType; 20] = [
+    pub const ALL: [MessageType; 21] = [
         MessageType::Hello,
         MessageType::Vote,
         MessageType::Elected,
@@ -97,6 +99,7 @@ impl MessageType {
         MessageType::FeedItems,
         MessageType::Followers,
         MessageType::RestartLogAt,
+        MessageType::AskStatus,
     ];
 
     /// Largest body that a frame of this type may have.
@@ -108,6 +111,7 @@ impl MessageType {
             MessageType::Hello
             | MessageType::FetchWal
             | MessageType::AskBallot
+            | MessageType::AskStatus
             | MessageType::RestartLogAt
             | MessageType::FeedProgress
             | MessageType::ElectedAccepted

@@ -63,6 +63,8 @@ pub enum Purpose {
         /// its generation: the answer is one empty batch at position 0, and the end of the stream.
         from: FrameSummary,
     },
+    /// A shipper: `AskStatus` follows, and `FetchWal` for committed WAL. A safekeeper that does not know it refuses the greeting.
+    Ship,
 }
 
 /// The page server's position must be a multiple of 8 behind the start of its record, or all zeros.
@@ -116,6 +118,7 @@ impl Hello {
                 body.put_u32(stripe_blocks);
                 put_summary(body, &from);
             }
+            Purpose::Ship => body.put_u8(5),
         }
     }
 
@@ -135,6 +138,7 @@ impl Hello {
             2 => Purpose::Peer,
             3 => Purpose::Read { begin_lsn: take_lsn(fields, "begin_lsn")? },
             4 => take_feed(fields)?,
+            5 => Purpose::Ship,
             _ => return Err(WireError::BadValue { field: "purpose" }),
         };
         Ok(Hello { log: LogId { cluster, branch }, system_id, purpose })

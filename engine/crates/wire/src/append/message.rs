@@ -32,6 +32,8 @@ pub enum Message<'a> {
     FetchWal(FetchWal),
     /// A peer wants the ballot.
     AskBallot,
+    /// A shipper wants the status.
+    AskStatus,
     /// WAL for a peer or a reader.
     WalData(WalData<'a>),
     /// The ballot for a peer.
@@ -177,6 +179,7 @@ impl Message<'_> {
             Message::Followers(_) => MessageType::Followers,
             Message::FetchWal(_) => MessageType::FetchWal,
             Message::AskBallot => MessageType::AskBallot,
+            Message::AskStatus => MessageType::AskStatus,
             Message::WalData(_) => MessageType::WalData,
             Message::BallotAnswer(_) => MessageType::BallotAnswer,
             Message::FeedProgress(_) => MessageType::FeedProgress,
@@ -249,7 +252,7 @@ fn put_body<'a>(message: &Message<'a>, body: &mut Vec<u8>) -> Result<&'a [u8], W
             put_lsn(body, fetch.end_lsn);
             put_ballot(body, fetch.ballot);
         }
-        Message::AskBallot => {}
+        Message::AskBallot | Message::AskStatus => {}
         Message::WalData(data) => {
             check_wal_length(data.bytes)?;
             put_lsn(body, data.begin_lsn);
@@ -311,6 +314,7 @@ pub fn decode(frame: Frame<'_>) -> Result<Message<'_>, WireError> {
             Message::FetchWal(FetchWal { begin_lsn, end_lsn, ballot: take_ballot(&mut fields, "ballot")? })
         }
         MessageType::AskBallot => Message::AskBallot,
+        MessageType::AskStatus => Message::AskStatus,
         MessageType::WalData => {
             let begin_lsn = take_lsn(&mut fields, "begin_lsn")?;
             let commit_lsn = take_lsn(&mut fields, "commit_lsn")?;

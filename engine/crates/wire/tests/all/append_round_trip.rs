@@ -262,6 +262,7 @@ fn hello() -> impl Strategy<Value = Hello> {
     let purpose = prop_oneof![
         any::<bool>().prop_map(|hears_of_followers| Purpose::Propose { hears_of_followers }),
         Just(Purpose::Peer),
+        Just(Purpose::Ship),
         lsn().prop_map(|begin_lsn| Purpose::Read { begin_lsn }),
         feed(),
     ];
@@ -327,6 +328,7 @@ proptest! {
         let fetch = FetchWal { begin_lsn, end_lsn: begin_lsn.advance(length), ballot };
         assert_round_trip(&Message::FetchWal(fetch), cut);
         assert_round_trip(&Message::AskBallot, cut);
+        assert_round_trip(&Message::AskStatus, cut);
         assert_round_trip(&Message::BallotAnswer(BallotAnswer { ballot, writer: WriterId(writer) }), cut);
         assert_round_trip(&Message::WalData(WalData { begin_lsn, commit_lsn, bytes: &bytes }), cut);
     }

@@ -1,0 +1,22 @@
+//! The stream: committed WAL in the backups' store, as objects with consecutive numbers, each of which is created once.
+//!
+//! A [`Cursor`] finds the newest object and creates the next one. [`Header::with_wal`] and [`Intent`] say what that may be, and
+//! [`is_removable`] which objects may go. It promises that no number is skipped, that nothing follows a seal, and that of a
+//! planned move's seal and its cancellation only one succeeds. Pure: it may not touch object storage or clocks, and does not look
+//! into WAL.
+//!
+//! Why that holds: `docs/internals/backups.md`. Bytes: `docs/formats/stream.md`. Read next: `cursor.rs`, `rules.rs`.
+#![no_std]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+
+mod cursor;
+mod object;
+mod planted;
+mod rules;
+
+pub use cursor::{Answer, Cursor, Request};
+pub use object::{HEADER_BYTES, Header, Kind, ObjectError, WAL_BYTES_MAX, name_of, number_of};
+pub use planted::Bug;
+pub use rules::{Decision, Intent, Refusal, Shipment, is_removable};

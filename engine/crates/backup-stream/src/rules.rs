@@ -1,0 +1,130 @@
+//! Which object may follow the newest one, and which objects may be removed. Knows nothing about how they are read or written.
+
+use pgtypes::{BranchId, ClusterId, LogId, Lsn};
+
+use crate::{
+    object::{Header, Kind},
+    planted::Bug,
+};
+
+/// Committed WAL that a shipper wants to add.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Shipment {
+    pub branch: BranchId,
+    pub begin: Lsn,
+    pub end: Lsn,
+    /// See [`Header::complete_ms`].
+    pub complete_ms: u64,
+}
+
+/// A change of who may write. Repeating one does no harm.
+///
+/// The caller numbers its planned moves, rising from 1. So a late `End` cannot revive a move that was cancelled, and a late
+/// `Cancel` cannot cancel the next one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Intent {
+    /// The lakebase `by` takes over. `needs_end`: only after an `End`, so that nothing is lost.
+    Seal { by: ClusterId, needs_end: bool },
+    /// The log of `branch` has ended at `lsn`, and stays so until the move is cancelled.
+    End { handover: u64, branch: BranchId, lsn: Lsn },
+    /// The log may go on.
+    Cancel { handover: u64 },
+}
+
+/// What an [`Intent`] needs next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Decision {
+    Done,
+    /// Try to create this object, and then decide again.
+    Append(Header),
+    Refused(Refusal),
+}
+
+/// Why an [`Intent`] is not carried out.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error("the stream is sealed: lakebase {0} has taken over")]
+    Sealed(ClusterId),
+    #[error("the stream has not ended, so commits may be lost: begin a planned move at the primary first")]
+    NotEnded,
+    #[error("planned move {0} was cancelled, or a later one has begun")]
+    Cancelled(u64),
+    /// The only refusal that waiting may end.
+    #[error("the stream has not reached the end of the log yet: check that the shipper runs")]
+    Behind,
+    #[error("the log goes on to {0} at least: stop the primary first, and give the position at which it has ended")]
+    Beyond(Lsn),
+}
+
+impl Header {
+    /// The object that adds `shipment` behind this one; `None` after an end or a seal. It begins a run unless it continues one.
+    pub fn with_wal(&self, shipment: Shipment, now_ms: u64) -> Option<Header> {
+        let is_open = match self.kind {
+            Kind::Wal | Kind::Cancel => true,
+            // Planted bugs: the shipper goes on.
+            Kind::End => Bug::ShipAfterEnd.is_planted(),
+            Kind::Seal { .. } => Bug::ShipAfterSeal.is_planted(),
+        };
+        let Shipment { branch, begin, end, complete_ms } = shipment;
+        let log = LogId { branch, ..self.log };
+        let next = Header { log, begin, end, complete_ms, max_loss_ms: 0, ..self.followed_by(Kind::Wal, now_ms) };
+        // Planted bug: a gap is not marked.
+        is_open.then(|| match (log, begin) == (self.log, self.end) || Bug::HideGap.is_planted() {
+            true => Header { complete_ms: complete_ms.max(self.complete_ms), ..next },
+            false => Header { run_first: next.number, run_begin: begin, ..next },
+        })
+    }
+
+    /// Whether this object's run can be replayed over a backup of `log` that ends at `lsn`.
+    pub fn continues(&self, log: LogId, lsn: Lsn) -> bool {
+        self.log == log && self.run_begin <= lsn
+    }
+
+    fn followed_by(&self, kind: Kind, now_ms: u64) -> Header {
+        Header { number: self.number + 1, kind, begin: self.end, written_ms: now_ms, ..*self }
+    }
+}
+
+impl Intent {
+    /// Decides by the object that [`crate::Cursor::newest`] has returned.
+    pub fn decide(self, newest: &Header, now_ms: u64) -> Decision {
+        let append = |kind, handover| Decision::Append(Header { handover, ..newest.followed_by(kind, now_ms) });
+        let is_ended = matches!(newest.kind, Kind::End | Kind::Seal { is_planned: true, .. });
+        match (self, newest.kind) {
+            (Intent::End { handover, .. }, _) if is_ended && handover == newest.handover => Decision::Done,
+            // Planted bug: any seal counts as the caller's own.
+            (Intent::Seal { by, .. }, Kind::Seal { by: first, .. })
+                if by == first || Bug::AnySealIsOwn.is_planted() =>
+            {
+                Decision::Done
+            }
+            (_, Kind::Seal { by, .. }) => Decision::Refused(Refusal::Sealed(by)),
+            (Intent::Seal { needs_end: true, .. }, _) if !is_ended => Decision::Refused(Refusal::NotEnded),
+            (Intent::Seal { by, .. }, _) => append(Kind::Seal { by, is_planned: is_ended }, newest.handover),
+            // Planted bug: a late end is not compared with the moves that were cancelled.
+            (Intent::End { handover, .. }, _) if handover <= newest.handover && !Bug::EndAfterCancel.is_planted() => {
+                Decision::Refused(Refusal::Cancelled(handover))
+            }
+            (Intent::End { branch, lsn, .. }, _) if branch != newest.log.branch || newest.end < lsn => {
+                Decision::Refused(Refusal::Behind)
+            }
+            (Intent::End { lsn, .. }, _) if lsn < newest.end => Decision::Refused(Refusal::Beyond(newest.end)),
+            (Intent::End { handover, .. }, _) => append(Kind::End, handover),
+            (Intent::Cancel { handover }, _) if handover < newest.handover => Decision::Done,
+            // Planted bug: a stream without an end needs no cancellation, although the end may be on its way.
+            (Intent::Cancel { handover }, Kind::Wal | Kind::Cancel)
+                if handover == newest.handover || Bug::CancelOnlyEnded.is_planted() =>
+            {
+                Decision::Done
+            }
+            (Intent::Cancel { handover }, _) => append(Kind::Cancel, handover),
+        }
+    }
+}
+
+/// Whether pruning may remove object `number`, if a list has shown `newest`, and backups need the objects from `first_needed` on.
+/// The newest object stays, and so does a seal: the [`crate::Cursor`] relies on that.
+pub fn is_removable(number: u64, first_needed: u64, newest: u64) -> bool {
+    // Planted bug: the newest object goes, too.
+    number < first_needed && (number < newest || Bug::PruneNewest.is_planted())
+}

@@ -1,0 +1,22 @@
+//! The shipper: a member without state that adds a lakebase's committed WAL to the stream beside its backups.
+//!
+//! It promises that an object has every commit that was acknowledged before the time that it names, and that its memory is bounded
+//! while the store is away. It may not make safekeepers keep WAL or commits wait, and has no rules of numbering: those are in the
+//! crate `backup-stream`.
+//!
+//! One core talks to the safekeepers (`safekeepers.rs`), and a thread to the store (`ship.rs`). They share a `State`, which decides
+//! what is shipped. Design: `docs/internals/backups.md`. Read next: `state.rs`.
+
+mod config;
+mod metrics;
+mod process;
+mod safekeepers;
+mod ship;
+mod start;
+mod state;
+mod status;
+mod survey;
+
+pub use config::Config;
+pub use start::run;
+pub use status::Status;

@@ -1,0 +1,106 @@
+//! What the core, the thread that ships, and the admin port share.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard},
+};
+
+use admin::Notices;
+use backup_store::Time;
+use backup_stream::Kind;
+use identity::Tls;
+use remote_storage::RemoteStorage;
+
+use crate::{config::Config, metrics::Metrics, state::State, status::Status};
+
+pub struct Process {
+    pub config: Config,
+    pub tls: Option<Tls>,
+    pub storage: RemoteStorage,
+    pub metrics: Metrics,
+    state: Mutex<State>,
+    /// The last failure of each part that has not succeeded since.
+    troubles: Mutex<BTreeMap<Part, String>>,
+    notices: Notices,
+}
+
+/// What may fail.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Part {
+    Stream,
+    /// Fetching WAL from any safekeeper.
+    Wal,
+    Backups,
+    /// Asking the safekeeper with this index for its status.
+    Safekeeper(usize),
+}
+
+impl Process {
+    pub fn new(config: Config, tls: Option<Tls>, storage: RemoteStorage, metrics: Metrics) -> Process {
+        let state = Mutex::new(State::new(config.log(), config.safekeepers.len()));
+        Process { config, tls, storage, metrics, state, troubles: Mutex::default(), notices: Notices::default() }
+    }
+
+    /// No caller waits for I/O while it has the guard.
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("a panic of any thread ends the process")
+    }
+
+    /// Records the outcome of a part's work, and logs a failure that is new.
+    pub fn note<T>(&self, part: Part, outcome: Result<T, impl std::fmt::Display>) -> Option<T> {
+        let (mut troubles, name) = (self.troubles(), format!("{part:?}"));
+        let error = match outcome {
+            Ok(value) => {
+                if troubles.remove(&part).is_some() {
+                    self.notices.solved(&name);
+                }
+                return Some(value);
+            }
+            Err(error) => error,
+        };
+        let text = match part {
+            Part::Stream => format!("the stream cannot be written: {error}"),
+            Part::Wal => format!("WAL cannot be fetched: {error}"),
+            Part::Backups => format!("the newest backup cannot be read: {error}"),
+            Part::Safekeeper(index) => format!("safekeeper {}: {error}", self.config.safekeepers[index].append),
+        };
+        if self.notices.is_new(&name, driver::now()) {
+            tracing::warn!("{text}");
+        }
+        troubles.insert(part, text);
+        None
+    }
+
+    pub fn status(&self) -> Status {
+        let (state, now) = (self.state(), driver::now());
+        let (newest, shipped, committed) = (state.newest(), state.shipped(), state.survey.committed(now));
+        let known_ms = shipped.map(|shipped| shipped.complete_ms.max(state.survey.complete_ms(shipped.end)));
+        // One safekeeper that is away is no trouble while a majority answers.
+        let is_trouble = |part: &Part| committed.is_none() || !matches!(part, Part::Safekeeper(_));
+        let trouble = self.troubles().iter().find(|(part, _)| is_trouble(part)).map(|(_, text)| text.clone());
+        let slow = || self.storage.failing_write().map(|(_, cause)| format!("the stream cannot be written: {cause}"));
+        Status {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            branch: self.config.branch.to_string(),
+            state: state.phase(now),
+            object: newest.map_or(0, |newest| newest.number),
+            shipped_lsn: shipped.map(|shipped| shipped.end.to_string()),
+            commit_lsn: committed.map(|lsn| lsn.to_string()),
+            lag_bytes: committed.zip(shipped).map(|(committed, shipped)| committed.0.saturating_sub(shipped.end.0)),
+            complete_ms: shipped.map(|shipped| shipped.complete_ms).filter(|ms| *ms != 0),
+            lag_ms: known_ms.filter(|ms| *ms != 0).map(|ms| Time::now().unix_ms().saturating_sub(ms)),
+            backup: state.backup.map(|backup| backup.number),
+            backup_due: state.backup_due(self.config.backup_after_bytes),
+            handover: newest.map_or(0, |newest| newest.handover),
+            sealed_by: newest.and_then(|newest| match newest.kind {
+                Kind::Seal { by, .. } => Some(by.to_string()),
+                _ => None,
+            }),
+            trouble: trouble.or_else(slow),
+        }
+    }
+
+    fn troubles(&self) -> MutexGuard<'_, BTreeMap<Part, String>> {
+        self.troubles.lock().expect("a panic of any thread ends the process")
+    }
+}

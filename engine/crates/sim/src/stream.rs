@@ -1,0 +1,340 @@
+//! The world of the stream: two shippers, pruning, planned moves with their cancellations, and two promotions share one store.
+//!
+//! Processes crash and freeze, answers are lost, and requests take effect long after their sender has given up. Lists are exact,
+//! and WAL is only positions. The rules are checked against `chain`, which has the first object that each number ever had.
+
+use std::{
+    collections::BTreeMap,
+    hash::{Hash, Hasher},
+};
+
+use backup_stream::{Answer, Cursor, Decision, Header, Intent, Kind, Refusal, Request, Shipment, is_removable};
+use pgtypes::{BranchId, ClusterId, Lsn};
+
+use crate::{Outcome, Rules, random::Random, trace::TraceHasher};
+
+const CLUSTER: ClusterId = ClusterId([1; 16]);
+const BRANCH: BranchId = BranchId([2; 16]);
+/// Steps with faults, and steps without, within which all work must end.
+const FAULTY_STEPS: u64 = 1200;
+const CALM_STEPS: u64 = 20_000;
+/// Commands that run at once. No further planned move begins at this number.
+const COMMANDS_MAX: usize = 6;
+
+/// What has happened in runs, each case with its count.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Cases(BTreeMap<Case, u64>);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Case {
+    LostRace,
+    Gap,
+    /// A pruned number is created again.
+    StrayCreated,
+    StraySeal,
+    StrayRead,
+    PlannedSeal,
+    SecondSealRefused,
+    CancelWon,
+    CancelLost,
+    LateEndRefused,
+}
+
+/// A shipper, or a command with its intent.
+#[derive(Debug)]
+struct Process {
+    intent: Option<Intent>,
+    cursor: Cursor,
+    /// The store has carried out the request, and the process has yet to learn this.
+    answer: Option<Answer>,
+    frozen_until: u64,
+}
+
+/// A request whose sender no longer waits for it.
+#[derive(Debug)]
+enum Late {
+    Create(Header),
+    Delete(u64),
+}
+
+/// What the old side does with its log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Primary {
+    Writes,
+    Stopped,
+    Cancels,
+}
+
+struct World {
+    random: Random,
+    print: bool,
+    hasher: TraceHasher,
+    cases: Cases,
+    step: u64,
+    store: BTreeMap<u64, Header>,
+    chain: Vec<Header>,
+    late: Vec<Late>,
+    processes: Vec<Process>,
+    /// The step at which each promotion begins, if it does.
+    promotions: [u64; 2],
+    primary: Primary,
+    handover: u64,
+    /// The safekeepers have the WAL between these positions.
+    oldest: Lsn,
+    committed: Lsn,
+}
+
+/// Simulates the stream under a seed. `print`: write every event to standard output.
+pub fn run(seed: u64, rules: Rules, print: bool) -> Outcome<Cases> {
+    Outcome::catching_panics(seed, || {
+        let mut world = World::new(seed, print);
+        let broken = world.play(rules).err();
+        Outcome { seed, trace_hash: world.hasher.finish(), counts: world.cases, broken }
+    })
+}
+
+impl Cases {
+    pub fn add(&mut self, other: &Cases) {
+        other.0.iter().for_each(|(case, count)| *self.0.entry(*case).or_default() += count);
+    }
+
+    /// The cases that have happened fewer than `count` times.
+    pub fn rarer_than(&self, count: u64) -> Vec<Case> {
+        use Case::*;
+        let strays = [StrayCreated, StraySeal, StrayRead];
+        let others = [LostRace, Gap, PlannedSeal, SecondSealRefused, CancelWon, CancelLost, LateEndRefused];
+        strays.into_iter().chain(others).filter(|case| self.0.get(case).is_none_or(|seen| *seen < count)).collect()
+    }
+}
+
+impl Process {
+    fn new(intent: Option<Intent>) -> Process {
+        Process { intent, cursor: Cursor::new(CLUSTER), answer: None, frozen_until: 0 }
+    }
+}
+
+impl World {
+    fn new(seed: u64, print: bool) -> World {
+        let mut random = Random::new(seed);
+        let first = random.below(FAULTY_STEPS * 5 / 4);
+        World {
+            promotions: [first, first + random.below(60)],
+            random,
+            print,
+            hasher: TraceHasher::default(),
+            cases: Cases::default(),
+            step: 0,
+            store: BTreeMap::new(),
+            chain: Vec::new(),
+            late: Vec::new(),
+            processes: vec![Process::new(None), Process::new(None)],
+            primary: Primary::Writes,
+            handover: 0,
+            oldest: Lsn(8),
+            committed: Lsn(8),
+        }
+    }
+
+    fn play(&mut self, rules: Rules) -> Result<(), String> {
+        for step in 0..FAULTY_STEPS + CALM_STEPS {
+            self.step = step;
+            if step < FAULTY_STEPS {
+                self.act()?;
+            } else if self.is_settled() {
+                return Ok(());
+            } else if self.primary == Primary::Stopped {
+                self.cancel();
+            }
+            let index = self.random.below(self.processes.len() as u64) as usize;
+            self.advance(index)?;
+            if let Some(Header { kind: Kind::Seal { is_planned: true, .. }, end, .. }) = self.chain.last()
+                && (*end != self.committed || self.primary == Primary::Writes)
+            {
+                return Err(format!("two writers: a planned move was sealed at {end}, but the old primary goes on"));
+            }
+        }
+        if rules == Rules::Safety { Ok(()) } else { Err(format!("no progress: {:?}", self.processes)) }
+    }
+
+    /// Whether all commands have ended, and the stream is sealed or has the whole log.
+    fn is_settled(&self) -> bool {
+        let is_final = |last: &Header| match last.kind {
+            Kind::Seal { .. } => true,
+            Kind::End => false,
+            Kind::Wal | Kind::Cancel => last.end == self.committed && self.primary == Primary::Writes,
+        };
+        self.processes.iter().all(|process| process.intent.is_none()) && self.chain.last().is_some_and(is_final)
+    }
+
+    /// One act of clients, operators, pruning or the network.
+    fn act(&mut self) -> Result<(), String> {
+        for (standby, _) in self.promotions.into_iter().enumerate().filter(|(_, step)| *step == self.step) {
+            let seal = Intent::Seal { by: ClusterId([3 + standby as u8; 16]), needs_end: self.random.chance(50) };
+            self.processes.push(Process::new(Some(seal)));
+        }
+        match self.random.below(100) {
+            0..10 if self.primary == Primary::Writes => self.committed = self.committed.advance(8),
+            10 => self.oldest = self.committed,
+            11..13 if self.primary == Primary::Writes && self.processes.len() < COMMANDS_MAX => {
+                (self.primary, self.handover) = (Primary::Stopped, self.handover + 1);
+                let end = Intent::End { handover: self.handover, branch: BRANCH, lsn: self.committed };
+                self.processes.push(Process::new(Some(end)));
+            }
+            13..15 if self.primary == Primary::Stopped => self.cancel(),
+            15..20 => {
+                // A backup may be ahead of the stream.
+                let newest = self.store.keys().next_back().copied().unwrap_or(0);
+                let first_needed = (newest + 2).saturating_sub(self.random.below(4));
+                let removable = self.store.keys().filter(|number| is_removable(**number, first_needed, newest));
+                self.late.extend(removable.map(|number| Late::Delete(*number)));
+            }
+            20..60 if !self.late.is_empty() => {
+                let late = self.late.swap_remove(self.random.below(self.late.len() as u64) as usize);
+                self.note(format_args!("late: {late:?}"));
+                match late {
+                    Late::Create(header) => drop(self.create(header)?),
+                    Late::Delete(number) => drop(self.store.remove(&number)),
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn cancel(&mut self) {
+        self.primary = Primary::Cancels;
+        self.processes.push(Process::new(Some(Intent::Cancel { handover: self.handover })));
+    }
+
+    /// One step of a process: it decides, its request is carried out, or it gets the answer.
+    fn advance(&mut self, index: usize) -> Result<(), String> {
+        let fault = if self.step < FAULTY_STEPS { self.random.below(100) } else { 100 };
+        let process = &mut self.processes[index];
+        if self.step < process.frozen_until {
+            return Ok(());
+        }
+        let request = match process.cursor.newest() {
+            Ok(newest) => return self.decide(index, newest),
+            Err(request) => request,
+        };
+        match (fault, process.answer.take()) {
+            (0..3, answer) => (process.answer, process.frozen_until) = (answer, self.step + self.random.below(200)),
+            (3..10, answer) => {
+                if let (Request::Create(header), None) = (request, answer) {
+                    self.late.push(Late::Create(header));
+                }
+                // The operator repeats a command that has crashed.
+                match fault {
+                    3..5 => *process = Process::new(process.intent),
+                    _ => process.cursor.handle_answer(Answer::Failed),
+                }
+            }
+            (_, Some(answer)) => process.cursor.handle_answer(answer),
+            (_, None) => {
+                let answer = self.carry_out(request)?;
+                (index, request, answer).hash(&mut self.hasher);
+                self.note(format_args!("process {index}: {request:?}: {answer:?}"));
+                self.processes[index].answer = Some(answer);
+            }
+        }
+        Ok(())
+    }
+
+    fn decide(&mut self, index: usize, newest: Header) -> Result<(), String> {
+        if newest.number != 0 && !self.is_in_chain(&newest) {
+            return Err(format!("process {index} trusts a stray object: {newest:?}"));
+        }
+        let Some(intent) = self.processes[index].intent else {
+            let begin = if newest.end < self.oldest { self.committed } else { newest.end };
+            let end = self.committed.min(begin.advance(8 * self.random.below(4)));
+            match newest.with_wal(Shipment { branch: BRANCH, begin, end, complete_ms: 0 }, self.step) {
+                Some(next) => self.processes[index].cursor.append(next),
+                None => self.processes[index].cursor.refresh(),
+            }
+            return Ok(());
+        };
+        let decision = intent.decide(&newest, self.step);
+        self.note(format_args!("process {index}: {intent:?}: {decision:?}"));
+        match (intent, decision) {
+            (_, Decision::Append(next)) => {
+                self.processes[index].cursor.append(next);
+                return Ok(());
+            }
+            (_, Decision::Refused(Refusal::Behind | Refusal::NotEnded)) if self.step < FAULTY_STEPS => {
+                self.processes[index].cursor.refresh();
+                return Ok(());
+            }
+            (Intent::Seal { by, .. }, Decision::Done) => match self.chain.last().map(|last| last.kind) {
+                Some(Kind::Seal { by: winner, .. }) if winner == by => {}
+                last => return Err(format!("two winners: {by} takes over, but the stream ends with {last:?}")),
+            },
+            (Intent::Seal { .. }, Decision::Refused(Refusal::Sealed(_))) => self.count(Case::SecondSealRefused),
+            (Intent::Cancel { .. }, Decision::Done) => {
+                self.primary = Primary::Writes;
+                self.count(Case::CancelWon);
+            }
+            (Intent::Cancel { .. }, _) => self.count(Case::CancelLost),
+            (Intent::End { .. }, Decision::Refused(Refusal::Cancelled(_))) => self.count(Case::LateEndRefused),
+            _ => {}
+        }
+        self.processes.swap_remove(index);
+        Ok(())
+    }
+
+    fn carry_out(&mut self, request: Request) -> Result<Answer, String> {
+        Ok(match request {
+            Request::List => Answer::Listed(self.store.keys().next_back().copied().unwrap_or(0)),
+            Request::Get(number) => {
+                let found = self.store.get(&number).copied();
+                if found.is_some_and(|header| !self.is_in_chain(&header)) {
+                    self.count(Case::StrayRead);
+                }
+                found.map_or(Answer::Failed, Answer::Found)
+            }
+            Request::Create(header) => self.create(header)?,
+        })
+    }
+
+    fn create(&mut self, header: Header) -> Result<Answer, String> {
+        if self.store.contains_key(&header.number) {
+            self.count(Case::LostRace);
+            return Ok(Answer::Failed);
+        }
+        self.store.insert(header.number, header);
+        if header.number <= self.chain.len() as u64 {
+            self.count(if matches!(header.kind, Kind::Seal { .. }) { Case::StraySeal } else { Case::StrayCreated });
+            return Ok(Answer::Created);
+        }
+        let last = self.chain.last().copied().unwrap_or(Header::before_first(CLUSTER));
+        let begins_run = (header.run_first, header.run_begin) == (header.number, header.begin);
+        if header.number != last.number + 1
+            || !(begins_run || (header.run_first, header.begin) == (last.run_first, last.end))
+        {
+            return Err(format!("a hole between {last:?} and {header:?}"));
+        }
+        match (last.kind, header.kind) {
+            (Kind::Seal { .. }, _) | (Kind::End, Kind::Wal) => {
+                return Err(format!("{header:?} follows {:?}", last.kind));
+            }
+            (_, Kind::Seal { is_planned: true, .. }) => self.count(Case::PlannedSeal),
+            (_, Kind::Wal) if begins_run && last.number > 0 => self.count(Case::Gap),
+            _ => {}
+        }
+        self.chain.push(header);
+        Ok(Answer::Created)
+    }
+
+    fn is_in_chain(&self, header: &Header) -> bool {
+        self.chain.get(header.number as usize - 1) == Some(header)
+    }
+
+    fn count(&mut self, case: Case) {
+        *self.cases.0.entry(case).or_default() += 1;
+    }
+
+    fn note(&self, event: std::fmt::Arguments<'_>) {
+        if self.print {
+            println!("{:>6} {event}", self.step);
+        }
+    }
+}

@@ -1,0 +1,331 @@
+"""The stream without an operator: `lakebase shipper`, restores that replay it, and `lakebase backup stream`."""
+
+import json
+import shutil
+import time
+import uuid
+from collections.abc import Generator
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+from lakebase_testing.admin import AdminClient, Json, figure, wait_answering
+from lakebase_testing.backups import RestoredCluster, exported_backup, lakebase, run_engine
+from lakebase_testing.clients import Inserters, create_table, stored_ids
+from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
+from lakebase_testing.environment import environment, is_root, scratch
+from lakebase_testing.page_server_faults import split_first_shard
+from lakebase_testing.page_service import PageServiceSettings, storage_url
+from lakebase_testing.ports import free_port
+from lakebase_testing.postgres import value
+from lakebase_testing.process import Process
+from lakebase_testing.storage_faults import plain_file_instead
+from lakebase_testing.waiting import hold, wait_for
+
+# Page servers upload nothing by themselves, so all that follows a backup has to come through the stream.
+SETTINGS = PageServiceSettings(shards=2, stripe_blocks=16, freeze_interval="10min")
+SEALED = 73
+# Three times the goal, for a machine that runs other tests.
+LOSS_SECONDS_MAX = 9
+
+
+class Shipper:
+    """A running shipper."""
+
+    def __init__(self, cluster: LocalCluster, url: str) -> None:
+        name, admin_port, self.metrics_port = f"shipper-{uuid.uuid4().hex[:8]}", free_port(), free_port()
+        config = cluster.directory / f"{name}.toml"
+        safekeepers = "".join(
+            f'[[safekeepers]]\nappend = "127.0.0.1:{sk.ports["append"]}"\n' for sk in cluster.safekeepers
+        )
+        config.write_text(
+            f'cluster = "{cluster.id}"\nbranch = "{cluster.branch}"\nbackups = "{url}"\nbackup_after_bytes = "40MiB"\n'
+            f'{safekeepers}[listen]\nadmin = "127.0.0.1:{admin_port}"\nmetrics = "127.0.0.1:{self.metrics_port}"\n'
+            f"[tls]\n{cluster.tls('follower', name)}\n"
+        )
+        self.admin = AdminClient(admin_port, cluster.operator)
+        self.process = Process(
+            name, [str(environment().lakebase), "shipper", f"--config={config}"], config.with_suffix(".log")
+        )
+        cluster.add_process(self.process)
+        self.process.start()
+        wait_answering(self.process, self.admin)
+
+    def status(self) -> Json:
+        """The status of the shipper."""
+        return self.admin.get("/v1/status")
+
+    def wait_status(self, **wanted: object) -> None:
+        """Waits until the status has these fields."""
+        wait_for(f"a shipper with {wanted}", lambda: wanted.items() <= self.status().items())
+
+    def wait_complete(self) -> None:
+        """Waits until the stream says that it has all commits up to now. Without load that takes up to 10 s."""
+        now_ms = time.time() * 1000
+        wait_for("the stream to reach the present", lambda: cast("int", self.status()["complete_ms"] or 0) > now_ms)
+
+    def wait_shipped(self, lsn: str) -> None:
+        """Waits until the stream has the log up to `lsn`."""
+        wait_for(f"the stream to reach {lsn}", lambda: lsn_of(self.status()["shipped_lsn"] or "0/0") >= lsn_of(lsn))
+
+
+@dataclass
+class East:
+    """A running lakebase, and the second store of one test."""
+
+    cluster: LocalCluster
+    directory: Path
+    url: str
+    shippers: list[Shipper] = field(default_factory=list[Shipper])
+
+    @property
+    def writer(self) -> Writer:
+        """The newest compute."""
+        return self.cluster.writers[-1]
+
+    def start_shipper(self) -> Shipper:
+        """Starts a shipper, which ends with the test."""
+        self.shippers.append(Shipper(self.cluster, self.url))
+        return self.shippers[-1]
+
+    def start_stream(self) -> Shipper:
+        """Makes the first backup, and starts a shipper that continues it."""
+        self.back_up()
+        shipper = self.start_shipper()
+        shipper.wait_shipped("0/1")
+        return shipper
+
+    def execute(self, *statements: str) -> str:
+        """Runs statements; returns the end of the log afterwards."""
+        with self.writer.connect() as connection:
+            for statement in statements:
+                connection.execute(statement.encode())
+            return str(value(connection, "select pg_current_wal_flush_lsn()::text"))
+
+    def flush_layers(self) -> None:
+        """Has the page servers upload the whole log."""
+        self.cluster.wait_ingested(lsn_of(self.execute()))
+        for server in self.cluster.page_servers:
+            server.flush_layers()
+
+    def back_up(self) -> None:
+        """Backs up the present state, and prunes."""
+        self.flush_layers()
+        source = [f"--object-storage={self.cluster.object_storage}", f"--cluster={self.cluster.id}"]
+        lakebase("backup", "create", *source, f"--to={self.url}")
+
+    def reach(self) -> Json:
+        """What `backup list` says of the stream."""
+        return json.loads(lakebase("backup", "list", f"--from={self.url}", "--json"))[0]["stream"]
+
+    def restore(self, *options: str, status: int = 0) -> str:
+        """Restores a lakebase that is not started; returns the messages."""
+        target = f"--object-storage={(self.directory / uuid.uuid4().hex).as_uri()}"
+        return run_engine(["backup", "restore", f"--from={self.url}", target, *options], status, {}).stderr
+
+    def objects(self) -> dict[int, Path]:
+        """The files of the stream by their numbers, as `docs/formats/stream.md` names them."""
+        files = (self.directory / "backups" / self.cluster.id).glob("stream/" + "?" * 16)
+        return {2**64 - 1 - int(file.name, 16): file for file in files}
+
+    def command(self, verb: str, *options: str, status: int = 0) -> str:
+        """Runs `lakebase backup stream VERB`."""
+        return lakebase("backup", "stream", verb, f"--from={self.url}", *options, status=status)
+
+
+@pytest.fixture(scope="module")
+def shared() -> Generator[LocalCluster]:
+    """One lakebase for all tests."""
+    with LocalCluster(page_service=SETTINGS) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def east(shared: LocalCluster) -> Generator[East]:
+    """The lakebase with all its members and an empty table for `Inserters`, and a second store without backups."""
+    shared.heal()
+    if not shared.writers or not shared.writers[-1].process.is_running:
+        shared.start_writer({"autovacuum": "off"})
+    directory = scratch("west")
+    east = East(shared, directory, (directory / "backups").as_uri())
+    with east.writer.connect() as connection:
+        connection.execute("drop table if exists acknowledged")
+        create_table(connection)
+    yield east
+    for shipper in east.shippers:
+        if shipper.process.is_running:
+            shipper.process.kill()
+    shared.check_logs()
+    shutil.rmtree(directory)
+
+
+def insert(number: int) -> str:
+    """A statement that adds one row."""
+    return f"insert into acknowledged values ({number}, '')"
+
+
+@pytest.mark.promise("With a stream, a backup has every commit up to the moment that it reports")
+def test_moments_in_the_stream_come_back_and_a_damaged_object_is_named(east: East) -> None:
+    """The backup itself has none of the rows, and a number still means the backup alone."""
+    shipper = east.start_stream()
+    first = east.execute(insert(1))
+    between = f"--at={datetime.now().astimezone().isoformat()}"
+    shipper.wait_shipped(first)
+    before = max(east.objects())
+    shipper.wait_shipped(east.execute(insert(2)))
+    shipper.wait_shipped(east.execute(insert(3)))
+    shipper.process.stop()
+    (backup,) = json.loads(lakebase("backup", "list", f"--from={east.url}", "--json"))[0]["backups"]
+
+    with exported_backup(east.url, between) as server, server.connect() as connection:
+        assert stored_ids(connection) == {1}
+    assert f"restored as of {first}" in east.restore(f"--at={first}")
+    assert f"restored as of {backup['lsn']}" in east.restore("--number=1")
+    assert "after all that is backed up" in east.restore("--at=FF/0", status=1)
+    (east.directory / "verify.sql").write_text("select count(*) = 3 from acknowledged")
+    assert "the stream continues backup 1" in lakebase(
+        "backup", "prove", f"--from={east.url}", f"--sql={east.directory}/verify.sql", "--part=1/50",
+        f"--postgres-bin={environment().postgres_bin}", f"--vfs-library={environment().vfs}",
+        *([f"--postgres-user={environment().postgres_user}"] if is_root() else []),
+    )  # fmt: skip
+
+    victim = east.objects()[before + 1]
+    victim.write_bytes(victim.read_bytes()[:-1])
+    assert victim.as_uri() in east.restore(status=1)
+    victim.unlink()
+    refusal = east.restore(status=1)
+    assert f"object {before + 1} of the stream is missing: {victim.as_uri()}" in refusal
+    advised = refusal.partition("give --at ")[2].partition(";")[0]
+    assert lsn_of(advised) >= lsn_of(first)
+    assert f"restored as of {advised}" in east.restore(f"--at={advised}")
+
+
+@pytest.mark.promise("A store of backups that is away slows no commit")
+def test_commits_go_on_without_the_store_and_a_gap_makes_a_backup_due(east: East) -> None:
+    """The shipper keeps 64 MiB, and the safekeepers keep nothing for it: so a long outage ends in a gap, which is reported."""
+    east.cluster.expect_log("the stream cannot be written", "the newest backup cannot be read")
+    shipper = east.start_stream()
+    switches = [statement for number in range(1, 9) for statement in (insert(-number), "select pg_switch_wal()")]
+    with plain_file_instead(east.directory / "backups"):
+        wait_for("the trouble in the status", lambda: shipper.status()["trouble"])
+        with Inserters(east.writer.dsn) as clients:
+            clients.wait_more(100)
+        fetched = east.execute(*switches[:2])
+        wait_for("a lag", lambda: figure(shipper.metrics_port, "lag_seconds") > 1)
+        east.execute(*switches[2:], "checkpoint", insert(0))
+        east.flush_layers()
+        kept = lsn_of(fetched) + (66 << 20)
+        wait_for("the removal of WAL", lambda: min(east.cluster.positions("oldest_lsn")) > kept)
+    assert not clients.errors
+
+    shipper.wait_status(backup_due="gap", trouble=None)
+    reach = east.reach()
+    assert reach["has_gap"]
+    assert lsn_of(fetched) <= lsn_of(reach["lsn"]) < kept
+    assert "later commits need a new backup" in east.restore()
+    east.back_up()
+    shipper.wait_status(backup_due=None, backup=2)
+    assert not east.reach()["has_gap"]
+
+
+@pytest.mark.promise("Only one standby can take over, and only one side of a planned move writes")
+def test_a_seal_stops_the_shipper_and_refuses_a_second_standby(east: East) -> None:
+    """On S3, whose conditions and lists decide the races."""
+    east.cluster.expect_log("the stream is sealed")
+    east.url = storage_url("s3", east.directory)
+    shipper, west, other = east.start_stream(), str(uuid.uuid4()), str(uuid.uuid4())
+    assert "has not ended" in east.command("seal", f"--by={west}", "--planned", status=1)
+
+    def stop_log() -> list[str]:
+        east.writer.stop_cleanly()
+        end = east.cluster.wait_caught_up()
+        return [f"--branch={east.cluster.branch}", f"--at={end >> 32:X}/{end & 0xFFFFFFFF:X}"]
+
+    end = stop_log()
+    east.command("end", "--handover=1", *end)
+    shipper.wait_status(state="ended", handover=1)
+    east.command("cancel", "--handover=1")
+    assert "was cancelled" in east.command("end", "--handover=1", *end, status=1)
+    shipper.wait_status(state="shipping")
+    east.command("end", "--handover=2", *end)
+
+    for _ in range(2):
+        east.command("seal", f"--by={west}", "--planned")
+
+    assert west in east.command("seal", f"--by={other}", status=SEALED)
+    assert west in east.command("cancel", "--handover=2", status=SEALED)
+    shipper.wait_status(state="sealed", sealed_by=west)
+    east.start_shipper().wait_status(state="sealed", sealed_by=west)
+    wanted = {"state": "sealed", "sealed_by": west, "is_ended": True, "lsn": end[1].removeprefix("--at=")}
+    assert wanted.items() <= east.reach().items()
+
+
+@pytest.mark.promise("Only one standby can take over, and only one side of a planned move writes")
+def test_a_frozen_shipper_finds_the_seal_although_its_next_number_was_pruned(east: East) -> None:
+    """Its attempt to create that number succeeds, which must not count."""
+    east.cluster.expect_log("the stream is sealed", "no answer within")
+    frozen, west = east.start_stream(), str(uuid.uuid4())
+    frozen.wait_shipped(east.execute(insert(0)))
+    frozen.process.freeze()
+    known, other = max(east.objects()), east.start_shipper()
+    other.wait_shipped(east.execute(insert(1)))
+    east.command("seal", f"--by={west}")
+    east.back_up()
+    (seal,) = east.objects()
+    assert seal > known + 1
+    east.execute(insert(2))
+
+    frozen.process.thaw()
+
+    frozen.wait_status(state="sealed", sealed_by=west)
+    other.wait_status(state="sealed", sealed_by=west)
+    assert set(east.objects()) == {known + 1, seal}
+    lakebase("backup", "prune", f"--from={east.url}")
+    assert set(east.objects()) == {seal}
+
+
+@pytest.mark.promise("With a stream, a backup has every commit up to the moment that it reports")
+def test_the_second_store_alone_has_all_commits_when_every_member_is_killed(east: East) -> None:
+    """Before that come a second shipper, a split, and the ends of a shipper, a safekeeper and the primary, all under load."""
+    cluster = east.cluster
+    cluster.expect_log("WARN", "ERROR")
+    first = east.start_stream()
+    with Inserters(lambda: east.writer.dsn()) as clients:  # The writer changes.
+        clients.wait_more(50)
+        second = east.start_shipper()
+        split_first_shard(cluster)
+        second.wait_complete()
+        first.process.kill()
+        cluster.safekeepers[0].kill()
+        east.writer.process.kill()
+        cluster.start_writer({"autovacuum": "off"})
+        east.execute("create database copied strategy file_copy")
+        clients.wait_more(50)
+        second.wait_complete()
+        # The kill comes between two objects.
+        hold(0.5)
+        killed_at, clock_offset = time.time(), time.time() - time.monotonic()
+        for member in (second, east.writer, *cluster.safekeepers[1:], *cluster.page_servers):
+            member.process.kill()
+
+    reach = east.reach()
+    complete_at = datetime.fromisoformat(str(reach["complete_at"])).timestamp()
+    assert not reach["has_gap"]
+    assert killed_at - LOSS_SECONDS_MAX < complete_at < killed_at
+    with RestoredCluster(east.url) as west:
+        wait_for("the copy of the backup's layers", lambda: west.page_servers[0].status()["borrowed_bytes"] == 0)
+        shutil.rmtree(east.directory / "backups")
+        writer = west.start_writer()
+        with writer.connect() as connection:
+            stored = stored_ids(connection)
+        with writer.connect("copied") as connection:
+            assert value(connection, "select count(*) > 100 from pg_class")
+    acknowledged = clients.acknowledged()
+    promised = {each.id for each in acknowledged if each.received_at + clock_offset < complete_at}
+    assert len(promised) >= 100
+    assert promised <= stored
+    last_sent_at = max(each.sent_at for each in acknowledged if each.id in stored)
+    assert {each.id for each in acknowledged if each.received_at < last_sent_at} <= stored
