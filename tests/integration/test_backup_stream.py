@@ -273,7 +273,15 @@ def test_a_frozen_shipper_finds_the_seal_although_its_next_number_was_pruned(eas
     known, other = max(east.objects()), east.start_shipper()
     other.wait_shipped(east.execute(insert(1)))
     east.command("seal", f"--by={west}")
+    reader = (
+        east.directory / "backups" / east.cluster.id / "holds" / f"{1:016x}_{uuid.uuid4()}_{int(time.time()) + 600}"
+    )
+    reader.parent.mkdir()
+    reader.touch()
     east.back_up()
+    assert {known, known + 1} <= set(east.objects()), "a reader of the first backup needs them"
+    reader.unlink()
+    lakebase("backup", "prune", f"--from={east.url}")
     (seal,) = east.objects()
     assert seal > known + 1
     east.execute(insert(2))
@@ -329,3 +337,30 @@ def test_the_second_store_alone_has_all_commits_when_every_member_is_killed(east
     assert promised <= stored
     last_sent_at = max(each.sent_at for each in acknowledged if each.id in stored)
     assert {each.id for each in acknowledged if each.received_at < last_sent_at} <= stored
+
+
+@pytest.mark.soak
+@pytest.mark.promise("With a stream, a backup has every commit up to the moment that it reports")
+def test_a_long_stream_becomes_layers_that_are_compacted_and_backed_up_like_others(east: East) -> None:
+    """Some hundred megabytes: full objects that end within records, and several layers of the replay."""
+    digest = "select count(*) || ' ' || sum(hashtext(id || note)) from acknowledged"
+    shipper = east.start_stream()
+    # While it is frozen, the WAL for full objects collects.
+    shipper.process.freeze()
+    east.cluster.expect_log("no answer within")
+    end = east.execute("insert into acknowledged select n, repeat(md5(n::text), 20) from generate_series(1, 400000) n")
+    shipper.process.thaw()
+    shipper.wait_shipped(end)
+    shipper.wait_status(backup_due="size")
+    with east.writer.connect() as connection:
+        expected = value(connection, digest)
+
+    with RestoredCluster(east.url, "--copy-first") as west:
+        west.start_writer()
+        for server in west.page_servers:
+            assert server.admin.call("POST", "/v1/compact").status == 200
+        again = East(west, east.directory, (east.directory / "again").as_uri())
+        again.back_up()
+
+    with exported_backup(again.url) as server, server.connect() as connection:
+        assert value(connection, digest) == expected

@@ -150,6 +150,29 @@ mod tests {
     }
 
     #[test]
+    fn stream_has_no_time_at_which_another_log_may_have_been_the_main_one() {
+        let backup = |branched: Option<i64>| Summary {
+            number: 1,
+            created: Time::of_postgres(30),
+            branched: branched.map(Time::of_postgres),
+            oldest_lsn: Lsn(0),
+            lsn: Lsn(10),
+            newest_commit: Some(Time::of_postgres(10)),
+            bytes: 0,
+            kept_until: None,
+        };
+        // One log; a restore in place at the time 20; its undo at a time that no record has.
+        for (backups, first) in [
+            (vec![backup(None), backup(None)], 11),
+            (vec![backup(Some(20))], 20),
+            (vec![backup(Some(20)), backup(None)], 30),
+        ] {
+            assert_eq!(Some(first), (0..40).find(|time| is_behind_newest(&backups, Moment::Time(*time))));
+            assert_eq!(Some(11), (0..40).find(|lsn| is_behind_newest(&backups, Moment::Position(Lsn(*lsn)))));
+        }
+    }
+
+    #[test]
     fn quiet_time_is_taken_from_a_backup_that_was_complete_by_then() {
         let ms = |ms: i64| Time::of_postgres(ms * 1000);
         // The history of backup 3 does not reach back to backup 2. Backup 4 follows a restore in place at the time 42.

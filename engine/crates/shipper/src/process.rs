@@ -75,8 +75,13 @@ impl Process {
         let (state, now) = (self.state(), driver::now());
         let (newest, shipped, committed) = (state.newest(), state.shipped(), state.survey.committed(now));
         let known_ms = shipped.map(|shipped| shipped.complete_ms.max(state.survey.complete_ms(shipped.end)));
-        // One safekeeper that is away is no trouble while a majority answers.
-        let is_trouble = |part: &Part| committed.is_none() || !matches!(part, Part::Safekeeper(_));
+        let lag_bytes = committed.zip(shipped).map(|(committed, shipped)| committed.0.saturating_sub(shipped.end.0));
+        let is_trouble = |part: &Part| match part {
+            Part::Stream | Part::Backups => true,
+            // After a gap, the WAL that could not be fetched is no longer wanted.
+            Part::Wal => lag_bytes != Some(0),
+            Part::Safekeeper(_) => committed.is_none(),
+        };
         let trouble = self.troubles().iter().find(|(part, _)| is_trouble(part)).map(|(_, text)| text.clone());
         let slow = || self.storage.failing_write().map(|(_, cause)| format!("the stream cannot be written: {cause}"));
         Status {
@@ -86,7 +91,7 @@ impl Process {
             object: newest.map_or(0, |newest| newest.number),
             shipped_lsn: shipped.map(|shipped| shipped.end.to_string()),
             commit_lsn: committed.map(|lsn| lsn.to_string()),
-            lag_bytes: committed.zip(shipped).map(|(committed, shipped)| committed.0.saturating_sub(shipped.end.0)),
+            lag_bytes,
             complete_ms: shipped.map(|shipped| shipped.complete_ms).filter(|ms| *ms != 0),
             lag_ms: known_ms.filter(|ms| *ms != 0).map(|ms| Time::now().unix_ms().saturating_sub(ms)),
             backup: state.backup.map(|backup| backup.number),

@@ -15,7 +15,7 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often to look for a new backup, and how often while one is due.
+/// How often to look for a new backup, and how often while one is due or the look has failed.
 const BACKUPS_INTERVAL: Duration = Duration::from_secs(60);
 const DUE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -24,7 +24,8 @@ struct Shipper<'a> {
     backups: Backups,
     stream: Stream,
     has_conditions: bool,
-    backups_read: Option<Instant>,
+    /// When the newest backup was last looked for, and whether that succeeded.
+    backups_read: Option<(Instant, bool)>,
 }
 
 /// Ships until the stream is sealed. After a failure it tries again a second later, without end.
@@ -84,7 +85,8 @@ impl Shipper<'_> {
             let state = self.process.state();
             (state.backup, state.backup_due(self.process.config.backup_after_bytes).is_some())
         };
-        if self.backups_read.is_some_and(|read| read.elapsed() < if is_due { DUE_INTERVAL } else { BACKUPS_INTERVAL }) {
+        let interval = |succeeded: bool| if succeeded && !is_due { BACKUPS_INTERVAL } else { DUE_INTERVAL };
+        if self.backups_read.is_some_and(|(at, succeeded)| at.elapsed() < interval(succeeded)) {
             return;
         }
         let read = || match self.backups.newest_number()? {
@@ -95,9 +97,10 @@ impl Shipper<'_> {
                 Some(BackupEnd { number: summary.number, log: record.snapshot.manifest.log, lsn: summary.lsn })
             }),
         };
-        if let Some(backup) = self.process.note(Part::Backups, read()) {
+        let read = self.process.note(Part::Backups, read());
+        self.backups_read = Some((Instant::now(), read.is_some()));
+        if let Some(backup) = read {
             self.process.state().backup = backup;
         }
-        self.backups_read = Some(Instant::now());
     }
 }
