@@ -49,6 +49,8 @@ pub enum Refusal {
     NotEnded,
     #[error("planned move {0} was cancelled, or a later one has begun")]
     Cancelled(u64),
+    #[error("planned move {handover} has ended the log at {lsn}, and that stands until it is cancelled by its number")]
+    Ended { handover: u64, lsn: Lsn },
     /// The only refusal that waiting may end.
     #[error("the stream has not reached the end of the log yet: check that the shipper runs")]
     Behind,
@@ -90,8 +92,11 @@ impl Intent {
     pub fn decide(self, newest: &Header, now_ms: u64) -> Decision {
         let append = |kind, handover| Decision::Append(Header { handover, ..newest.followed_by(kind, now_ms) });
         let is_ended = matches!(newest.kind, Kind::End | Kind::Seal { is_planned: true, .. });
+        let standing = Intent::End { handover: newest.handover, branch: newest.log.branch, lsn: newest.end };
+        let other_end = Decision::Refused(Refusal::Ended { handover: newest.handover, lsn: newest.end });
         match (self, newest.kind) {
-            (Intent::End { handover, .. }, _) if is_ended && handover == newest.handover => Decision::Done,
+            _ if is_ended && self == standing => Decision::Done,
+            (Intent::End { handover, .. }, Kind::End) if handover == newest.handover => other_end,
             // Planted bug: any seal counts as the caller's own.
             (Intent::Seal { by, .. }, Kind::Seal { by: first, .. })
                 if by == first || Bug::AnySealIsOwn.is_planted() =>
@@ -110,6 +115,8 @@ impl Intent {
             }
             (Intent::End { lsn, .. }, _) if lsn < newest.end => Decision::Refused(Refusal::Beyond(newest.end)),
             (Intent::End { handover, .. }, _) => append(Kind::End, handover),
+            // The log may not go on, since a standby can still seal behind the later end.
+            (Intent::Cancel { handover }, Kind::End) if handover < newest.handover => other_end,
             (Intent::Cancel { handover }, _) if handover < newest.handover => Decision::Done,
             // Planted bug: a stream without an end needs no cancellation, although the end may be on its way.
             (Intent::Cancel { handover }, Kind::Wal | Kind::Cancel)
@@ -127,4 +134,26 @@ impl Intent {
 pub fn is_removable(number: u64, first_needed: u64, newest: u64) -> bool {
     // Planted bug: the newest object goes, too.
     number < first_needed && (number < newest || Bug::PruneNewest.is_planted())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn standing_end_is_neither_cancelled_by_an_earlier_number_nor_repeated_with_another_position() {
+        let (first, lsn) = (Header::before_first(ClusterId([1; 16])), Lsn(80));
+        let (ended, branch) = (Header { kind: Kind::End, handover: 2, end: lsn, ..first }, first.log.branch);
+        let refused = Decision::Refused(Refusal::Ended { handover: 2, lsn });
+        for (intent, decision) in [
+            (Intent::Cancel { handover: 1 }, refused),
+            (Intent::End { handover: 2, branch, lsn }, Decision::Done),
+            (Intent::End { handover: 2, branch, lsn: Lsn(88) }, refused),
+            (Intent::End { handover: 2, branch: BranchId([9; 16]), lsn }, refused),
+        ] {
+            assert_eq!(decision, intent.decide(&ended, 0), "{intent:?}");
+        }
+        let Decision::Append(cancelled) = Intent::Cancel { handover: 2 }.decide(&ended, 0) else { panic!() };
+        assert_eq!(Decision::Done, Intent::Cancel { handover: 1 }.decide(&cancelled, 0));
+    }
 }
