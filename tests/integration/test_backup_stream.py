@@ -111,11 +111,11 @@ class East:
         for server in self.cluster.page_servers:
             server.flush_layers()
 
-    def back_up(self) -> None:
+    def back_up(self, status: int = 0) -> None:
         """Backs up the present state, and prunes."""
         self.flush_layers()
         source = [f"--object-storage={self.cluster.object_storage}", f"--cluster={self.cluster.id}"]
-        lakebase("backup", "create", *source, f"--to={self.url}")
+        lakebase("backup", "create", *source, f"--to={self.url}", status=status)
 
     def reach(self) -> Json:
         """What `backup list` says of the stream."""
@@ -169,7 +169,7 @@ def insert(number: int) -> str:
 
 @pytest.mark.promise("With a stream, a backup has every commit up to the moment that it reports")
 def test_moments_in_the_stream_come_back_and_a_damaged_object_is_named(east: East) -> None:
-    """The backup itself has none of the rows, and a number still means the backup alone."""
+    """The backup itself has none of the rows, and a number without a moment still means the backup alone."""
     shipper = east.start_stream()
     first = east.execute(insert(1))
     between = f"--at={datetime.now().astimezone().isoformat()}"
@@ -182,7 +182,7 @@ def test_moments_in_the_stream_come_back_and_a_damaged_object_is_named(east: Eas
 
     with exported_backup(east.url, between) as server, server.connect() as connection:
         assert stored_ids(connection) == {1}
-    assert f"restored as of {first}" in east.restore(f"--at={first}")
+    assert f"restored as of {first}" in east.restore(f"--at={first}", "--number=1")
     assert f"restored as of {backup['lsn']}" in east.restore("--number=1")
     assert "after all that is backed up" in east.restore("--at=FF/0", status=1)
     (east.directory / "verify.sql").write_text("select count(*) = 3 from acknowledged")
@@ -272,24 +272,25 @@ def test_a_frozen_shipper_finds_the_seal_although_its_next_number_was_pruned(eas
     frozen.process.freeze()
     known, other = max(east.objects()), east.start_shipper()
     other.wait_shipped(east.execute(insert(1)))
-    east.command("seal", f"--by={west}")
+    other.process.stop()
     reader = (
         east.directory / "backups" / east.cluster.id / "holds" / f"{1:016x}_{uuid.uuid4()}_{int(time.time()) + 600}"
     )
     reader.parent.mkdir()
     reader.touch()
     east.back_up()
+    east.command("seal", f"--by={west}")
     assert {known, known + 1} <= set(east.objects()), "a reader of the first backup needs them"
     reader.unlink()
     lakebase("backup", "prune", f"--from={east.url}")
     (seal,) = east.objects()
     assert seal > known + 1
     east.execute(insert(2))
+    east.back_up(status=SEALED)
 
     frozen.process.thaw()
 
     frozen.wait_status(state="sealed", sealed_by=west)
-    other.wait_status(state="sealed", sealed_by=west)
     assert set(east.objects()) == {known + 1, seal}
     lakebase("backup", "prune", f"--from={east.url}")
     assert set(east.objects()) == {seal}

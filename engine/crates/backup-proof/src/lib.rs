@@ -120,8 +120,10 @@ fn examine(
     let stream = if proof.number.is_none() { backups.reach(record, None)? } else { None };
     let copies = Copies { backups, record, scratch: lakebase.private_directory(), progress };
     let own = copies.check_own()?;
+    // The hold keeps only the run that continues the backup: objects behind a gap may be pruned by now.
+    let through = stream.and_then(|reach| reach.last).map(|last| last.number);
     // PostgreSQL is started from a damaged backup, too: only its catalogs have the names of tables.
-    let started = lakebase.start(proof, backups.cluster(), backup.number, stream.map(|reach| reach.newest.number));
+    let started = lakebase.start(proof, backups.cluster(), backup.number, through);
     let databases = started.and_then(|candidates| Databases::open(lakebase, &candidates));
     if let Err(error) = &databases {
         eprintln!("found: {name} does not start: {error}");

@@ -1,5 +1,6 @@
 //! Chooses the backup that has a moment. Does no I/O.
 
+use pgtypes::Lsn;
 use transfer::export::Moment;
 
 use crate::{
@@ -87,6 +88,12 @@ pub fn is_behind_newest(backups: &[Summary], at: Moment) -> bool {
     }
 }
 
+/// The number of an older backup that has position `lsn` although the newest ends before it. So it has another log than the stream.
+pub fn other_log_at(backups: &[Summary], lsn: Lsn) -> Option<u64> {
+    let found = backups.iter().rfind(|backup| (backup.oldest_lsn..=backup.lsn).contains(&lsn));
+    found.filter(|_| is_behind_newest(backups, Moment::Position(lsn))).map(|backup| backup.number)
+}
+
 /// Advice for a moment that no backup has: names the newest of `backups` that ends before it.
 pub fn nearest_earlier(backups: &[Summary], at: Moment) -> String {
     let nearest = backups.iter().rfind(|backup| match at {
@@ -105,8 +112,6 @@ pub fn nearest_earlier(backups: &[Summary], at: Moment) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pgtypes::Lsn;
-
     use super::*;
 
     #[test]
@@ -170,6 +175,21 @@ mod tests {
             assert_eq!(Some(first), (0..40).find(|time| is_behind_newest(&backups, Moment::Time(*time))));
             assert_eq!(Some(11), (0..40).find(|lsn| is_behind_newest(&backups, Moment::Position(Lsn(*lsn)))));
         }
+    }
+
+    #[test]
+    fn position_behind_the_newest_backup_may_be_in_an_abandoned_log() {
+        let backups = [(3, 1000), (4, 400)].map(|(number, end)| Summary {
+            number,
+            created: Time::of_postgres(30),
+            branched: (number == 4).then(|| Time::of_postgres(20)),
+            oldest_lsn: Lsn(0),
+            lsn: Lsn(end),
+            newest_commit: None,
+            bytes: 0,
+            kept_until: None,
+        });
+        assert_eq!([None, Some(3), None], [400, 700, 1001].map(|lsn| other_log_at(&backups, Lsn(lsn))));
     }
 
     #[test]

@@ -62,10 +62,12 @@ impl Backups {
     ///
     /// # Errors
     /// A store fails or is full, or a layer of the lakebase is damaged or lost. The next call goes on with what was copied.
+    /// `Stream` if the stream is sealed.
     pub fn create(&self, create: &Create, progress: &dyn Progress) -> Result<Created, BackupError> {
         if ask(&create.source, |source| Borrowed::get(source, self.cluster))?.is_some() {
             return Err(BackupError::Borrowing(self.cluster));
         }
+        self.require_unsealed()?;
         let mut copier = Copier::new(self, create, progress);
         let (mut rounds, mut idle_rounds, mut may_make_room) = (1, 0, create.prunes);
         let record = loop {
@@ -149,6 +151,8 @@ impl Backups {
             return Ok(record);
         }
         let record = Record { kept, ..record };
+        // The copy may have taken hours. A seal can still come between these two steps.
+        self.require_unsealed()?;
         self.commit(&record).map(|()| record)
     }
 

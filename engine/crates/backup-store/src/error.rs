@@ -46,7 +46,10 @@ pub enum BackupError {
     StreamLacks { number: u64, object: String },
     #[error("object {number} of the stream cannot be used: {object}: {cause}")]
     StreamDamaged { number: u64, object: String, cause: String },
-    /// A seal, an end or its cancellation is refused.
+    /// Unlike a damaged object, it is of use to a newer engine.
+    #[error("object {number} of the stream cannot be used: {object}: {cause}")]
+    StreamNewer { number: u64, object: String, cause: backup_stream::ObjectError },
+    /// A seal, an end or its cancellation is refused, or a backup behind a seal.
     #[error("{0}")]
     Stream(#[from] backup_stream::Refusal),
     /// The lakebase's objects do not fit together at this moment; they may at the next.

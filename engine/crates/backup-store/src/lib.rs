@@ -30,7 +30,7 @@ pub use remote_storage::StoredCopy;
 
 pub use crate::{
     backups::Backups,
-    choice::{Choice, choose, is_behind_newest, nearest_earlier},
+    choice::{Choice, choose, is_behind_newest, nearest_earlier, other_log_at},
     create::{Create, Created},
     error::{BackupError, Damage},
     holds::{Hold, ReadingHold},

@@ -5,7 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use backup_stream::{Answer, Cursor, Decision, HEADER_BYTES, Header, Intent, Refusal, Request, name_of, number_of};
+use backup_stream::{
+    Answer, Cursor, Decision, HEADER_BYTES, Header, Intent, Kind, ObjectError, Refusal, Request, name_of, number_of,
+};
 use remote_storage::{PutNew, RemoteStorage, StorageError};
 
 use crate::{
@@ -32,11 +34,31 @@ impl Backups {
         Stream { backups: self.clone(), cursor: Cursor::new(self.cluster) }
     }
 
+    /// The header of an object of the stream; `None` if it is pruned or cannot be used.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn sound_header(&self, number: u64) -> Result<Option<Header>, BackupError> {
+        if_sound(self.stream_header(number))
+    }
+
+    /// Refuses a backup behind a seal, which the standby would restore in place of the state that it has sealed. An object that
+    /// cannot be used stops no backup.
+    pub(crate) fn require_unsealed(&self) -> Result<(), BackupError> {
+        match if_sound(self.stream().newest())? {
+            Some(Header { kind: Kind::Seal { by, .. }, .. }) => Err(Refusal::Sealed(by).into()),
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn stream_header(&self, number: u64) -> Result<Header, BackupError> {
         let key = self.stream_key(number);
         let bytes = ask(&self.storage, |storage| storage.get_range(&key, 0..HEADER_BYTES as u64));
         let bytes = bytes.map_err(|error| self.unread(number, error))?;
-        Header::decode(&bytes, self.cluster, number).map_err(|cause| self.bad_object(number, cause))
+        Header::decode(&bytes, self.cluster, number).map_err(|cause| match cause {
+            ObjectError::Version(_) => BackupError::StreamNewer { number, object: self.stream_url(number), cause },
+            cause => self.bad_object(number, cause),
+        })
     }
 
     pub(crate) fn stream_key(&self, number: u64) -> String {
@@ -175,6 +197,15 @@ impl Stream {
                 }
             }
         })
+    }
+}
+
+fn if_sound(header: Result<Header, BackupError>) -> Result<Option<Header>, BackupError> {
+    match header {
+        Err(BackupError::StreamLacks { .. } | BackupError::StreamDamaged { .. } | BackupError::StreamNewer { .. }) => {
+            Ok(None)
+        }
+        header => header.map(Some),
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use backup_store::{
     BackupError, Backups, Reach, ReadingHold, Record, Replay, Summary, Time, choose, is_behind_newest, nearest_earlier,
+    other_log_at,
 };
 use pgtypes::ClusterId;
 use remote_storage::{ClusterDescription, RemoteStorage};
@@ -60,13 +61,16 @@ impl ChosenBackup {
         }
     }
 
-    /// Takes backup `number`, or else the one that has `at`, or else the newest with the stream.
+    /// Takes backup `number`, or else the one that has `at`, or else the newest with the stream. The newest backup's number with
+    /// a moment behind that backup means the stream, too.
     pub(crate) fn choose(backups: Backups, number: Option<u64>, at: Option<Moment>) -> Result<ChosenBackup, Failure> {
         let record = backups.record(number)?;
-        let reach = || match number.map_or_else(|| backups.reach(&record, None), |_| Ok(None)) {
+        let own = record.summary().number;
+        let has_stream = number.is_none() || (at.is_some() && backups.newest_number()? == number);
+        let reach = || match if has_stream { backups.reach(&record, None) } else { Ok(None) } {
             Err(damage @ BackupError::StreamDamaged { .. }) => Err(BackupError::Refused(format!(
-                "{damage}; remove that object to give it up, or restore backup {} alone with --number",
-                record.summary().number
+                "{damage}; restore backup {own} alone with --number, or remove that object to give it up. It may be a seal or an \
+                 end: remove it only if no standby has taken over and no planned move has begun"
             ))),
             reach => reach,
         };
@@ -74,6 +78,16 @@ impl ChosenBackup {
         // A number settles which log is meant.
         let named = Summary { branched: None, ..record.summary() };
         let among = if number.is_some() { vec![named] } else { record.kept.clone() };
+        if let Moment::Position(lsn) = at
+            && let Some(other) = other_log_at(&among, lsn)
+            && reach()?.is_some_and(|reach| lsn <= reach.lsn())
+        {
+            return Err(format!(
+                "backup {other} and the stream of backup {own} have position {lsn}, with a restore in place between them: name the \
+                 backup's number, too"
+            )
+            .into());
+        }
         let refusal = match choose(&among, &backups.quiet_marks()?, at) {
             Ok(choice) => {
                 let chosen = backups.record(Some(choice.number))?;
