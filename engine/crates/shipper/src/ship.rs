@@ -10,12 +10,12 @@ use backup_stream::{Header, Kind};
 
 use crate::{
     process::{Part, Process},
-    state::BackupEnd,
+    state::{BackupEnd, OBJECTS_MAX},
     status::Phase,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often to look for a new backup, and how often while one is due or the look has failed.
+/// How often to list the backups, and how often to look while one is due or the list has failed.
 const BACKUPS_INTERVAL: Duration = Duration::from_secs(60);
 const DUE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -24,18 +24,29 @@ struct Shipper<'a> {
     backups: Backups,
     stream: Stream,
     has_conditions: bool,
-    /// When the newest backup was last looked for, and whether that succeeded.
-    backups_read: Option<(Instant, bool)>,
+    /// When a new backup was last looked for.
+    backups_asked: Option<Instant>,
+    /// When the backups were last listed; `None` if that failed.
+    backups_listed: Option<Instant>,
 }
 
 /// Ships until the stream is sealed. After a failure it tries again a second later, without end.
 pub fn ship(process: &Process) {
     let backups = Backups::new(process.storage.clone(), process.config.cluster);
-    let mut shipper = Shipper { process, stream: backups.stream(), backups, has_conditions: false, backups_read: None };
+    let mut shipper = Shipper {
+        process,
+        stream: backups.stream(),
+        backups,
+        has_conditions: false,
+        backups_asked: None,
+        backups_listed: None,
+    };
+    let mut has_failed = false;
     loop {
         let began = Instant::now();
-        let is_behind = process.note(Part::Stream, shipper.round());
-        process.metrics.failures.inc_by(is_behind.is_none().into());
+        let is_behind = process.note(Part::Stream, shipper.round(has_failed));
+        has_failed = is_behind.is_none();
+        process.metrics.failures.inc_by(has_failed.into());
         if let Some(Header { kind: Kind::Seal { by, .. }, .. }) = process.state().newest() {
             return tracing::warn!(%by, "the stream is sealed: another lakebase has taken over, and nothing is shipped any more");
         }
@@ -47,9 +58,10 @@ pub fn ship(process: &Process) {
 
 impl Shipper<'_> {
     /// Adds an object if one is due, or else looks for another process's. Returns whether the next one is due at once.
-    fn round(&mut self) -> Result<bool, BackupError> {
-        let newest = self.stream.newest()?;
-        self.read_backups();
+    fn round(&mut self, has_failed: bool) -> Result<bool, BackupError> {
+        // A shipper that may no longer write has to see a seal, too.
+        let newest = if has_failed { self.stream.look() } else { self.stream.newest() }?;
+        self.read_backups(&newest);
         self.learn(newest);
         let next = self.process.state().next_object(driver::now(), Time::now().unix_ms());
         let Some((next, wal)) = next else {
@@ -79,28 +91,41 @@ impl Shipper<'_> {
         self.process.state().handle_newest(newest, driver::now());
     }
 
-    /// Updates the end of the newest backup when that is due. Shipping goes on without it.
-    fn read_backups(&mut self) {
+    /// Updates what decides whether a backup is due, from time to time. Shipping goes on without it.
+    fn read_backups(&mut self, newest: &Header) {
         let (known, is_due) = {
             let state = self.process.state();
             (state.backup, state.backup_due(self.process.config.backup_after_bytes).is_some())
         };
-        let interval = |succeeded: bool| if succeeded && !is_due { BACKUPS_INTERVAL } else { DUE_INTERVAL };
-        if self.backups_read.is_some_and(|(at, succeeded)| at.elapsed() < interval(succeeded)) {
+        let is_within = |at: Option<Instant>, interval| at.is_some_and(|at| at.elapsed() < interval);
+        let is_listed = is_within(self.backups_listed, BACKUPS_INTERVAL);
+        if (is_listed && !is_due) || is_within(self.backups_asked, DUE_INTERVAL) {
             return;
         }
-        let read = || match self.backups.newest_number()? {
-            None => Ok(None),
-            Some(number) if known.is_some_and(|known| known.number == number) => Ok(known),
-            Some(_) => self.backups.record(None).map(|record| {
+        // A list of thousands of records takes several requests, so between lists only the next number is asked for.
+        let is_last =
+            |known: BackupEnd| matches!(self.backups.record(Some(known.number + 1)), Err(BackupError::NoBackup(_)));
+        if !(is_listed && known.is_some_and(is_last)) {
+            let read = self.process.note(Part::Backups, self.list_backups(known, newest));
+            self.backups_listed = read.map(|()| Instant::now());
+        }
+        self.backups_asked = Some(Instant::now());
+    }
+
+    fn list_backups(&self, known: Option<BackupEnd>, newest: &Header) -> Result<(), BackupError> {
+        let backup = match self.backups.newest_number()? {
+            None => None,
+            Some(number) if known.is_some_and(|known| known.number == number) => known,
+            Some(_) => {
+                let record = self.backups.record(None)?;
                 let summary = record.summary();
                 Some(BackupEnd { number: summary.number, log: record.snapshot.manifest.log, lsn: summary.lsn })
-            }),
+            }
         };
-        let read = self.process.note(Part::Backups, read());
-        self.backups_read = Some((Instant::now(), read.is_some()));
-        if let Some(backup) = read {
-            self.process.state().backup = backup;
-        }
+        self.process.state().backup = backup;
+        let number = newest.number.checked_sub(OBJECTS_MAX).filter(|number| *number >= newest.run_first);
+        let distant = number.map(|number| self.backups.sound_header(number)).transpose()?.flatten();
+        self.process.state().distant = distant;
+        Ok(())
     }
 }

@@ -18,6 +18,8 @@ const WAITING_BYTES_MAX: usize = 2 * WAL_BYTES_MAX;
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A shipper that another log's shipper has displaced goes on when that one has been silent for this long.
 const DISPLACED_FOR: Duration = Duration::from_secs(30);
+/// A backup is due when a restore would read more objects than this, which takes about 5 s from another region.
+pub const OBJECTS_MAX: u64 = 4096;
 
 /// The end of the newest backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +34,8 @@ pub struct State {
     log: LogId,
     pub survey: Survey,
     pub backup: Option<BackupEnd>,
+    /// An object that is at least [`OBJECTS_MAX`] before the newest.
+    pub distant: Option<Header>,
     /// The newest object of the stream, and since when it is known.
     newest: Option<(Header, Instant)>,
     /// Whether the stream had this log since the start.
@@ -44,7 +48,16 @@ pub struct State {
 impl State {
     pub fn new(log: LogId, safekeepers: usize) -> State {
         let survey = Survey::new(safekeepers);
-        State { log, survey, backup: None, newest: None, has_had_log: false, begin: None, waiting: Vec::new() }
+        State {
+            log,
+            survey,
+            backup: None,
+            distant: None,
+            newest: None,
+            has_had_log: false,
+            begin: None,
+            waiting: Vec::new(),
+        }
     }
 
     pub fn newest(&self) -> Option<Header> {
@@ -112,7 +125,11 @@ impl State {
         match self.backup {
             None => Some(BackupDue::First),
             Some(backup) if !shipped.continues(backup.log, backup.lsn) => Some(BackupDue::Gap),
-            Some(backup) => (shipped.end.0.saturating_sub(backup.lsn.0) >= after_bytes).then_some(BackupDue::Size),
+            Some(backup) => {
+                let is_replayed = |object: Header| object.run_first == shipped.run_first && object.end > backup.lsn;
+                let is_large = shipped.end.0.saturating_sub(backup.lsn.0) >= after_bytes;
+                (is_large || self.distant.is_some_and(is_replayed)).then_some(BackupDue::Size)
+            }
         }
     }
 
@@ -122,7 +139,9 @@ impl State {
         let can_have = |lsn: &Lsn| is_waiting(*lsn) || !self.survey.is_gone(*lsn, now);
         let committed = self.survey.committed(now);
         let backup = self.backup.filter(|backup| backup.log == self.log && committed.is_some());
-        let backup = backup.map(|backup| backup.lsn).filter(can_have);
+        // A run from the backup that ends in a gap would hide an earlier run that got further, and begin again without end.
+        let backup =
+            backup.map(|backup| backup.lsn).filter(|lsn| is_waiting(*lsn) || !self.survey.has_gap_behind(*lsn, now));
         // A run that begins behind the backup is of no use until the next one, so it is given up for a run that continues it.
         let shipped = self.shipped().filter(|shipped| backup.is_none_or(|backup| shipped.run_begin <= backup));
         shipped.map(|shipped| shipped.end).filter(can_have).or(backup).or(committed)
@@ -196,6 +215,35 @@ mod tests {
         // The page servers' layers end before the run begins.
         state.backup = Some(BackupEnd { number: 2, log: LOG, lsn: Lsn(600) });
         assert_eq!((Some([4, 600, 600]), None), (ship(&mut state, 3000), state.backup_due(100)));
+    }
+
+    #[test]
+    fn safekeeper_that_is_stuck_behind_the_backup_hides_no_gap() {
+        let mut state = started(Some((LOG, 200)));
+        survey(&mut state, 0, 100, 400);
+        ship(&mut state, 0);
+        state.handle_wal(Lsn(200), &[0; 200]);
+        assert_eq!(Some([1, 200, 400]), ship(&mut state, 0));
+        survey(&mut state, 1000, 500, 900);
+        state.survey.handle_report(2, report(2, 1000, [100, 300, 300]));
+        assert_eq!([Some([3, 900, 900]), None], [1000, 2000].map(|ms| ship(&mut state, ms)));
+        assert_eq!(Some(BackupDue::Gap), state.backup_due(1000));
+    }
+
+    #[test]
+    fn backup_is_due_while_a_restore_needs_a_distant_object() {
+        let mut state = started(Some((LOG, 200)));
+        survey(&mut state, 0, 100, 400);
+        ship(&mut state, 0);
+        // An idle log needs none of its empty objects.
+        state.distant = state.newest();
+        assert_eq!(None, state.backup_due(1000));
+        state.handle_wal(Lsn(200), &[0; 8]);
+        ship(&mut state, 0);
+        state.distant = state.newest();
+        assert_eq!(Some(BackupDue::Size), state.backup_due(1000));
+        state.backup = Some(BackupEnd { number: 2, log: LOG, lsn: Lsn(208) });
+        assert_eq!(None, state.backup_due(1000));
     }
 
     #[test]

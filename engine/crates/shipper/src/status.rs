@@ -57,6 +57,6 @@ pub enum BackupDue {
     First,
     /// The stream does not continue the newest backup, so new commits cannot be restored.
     Gap,
-    /// A restore would replay more than `backup_after_bytes`.
+    /// A restore would replay more than `backup_after_bytes`, or thousands of objects.
     Size,
 }

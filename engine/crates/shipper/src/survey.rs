@@ -76,6 +76,12 @@ impl Survey {
         self.committed(now).is_some_and(|committed| lsn < committed) && self.sources(lsn, now).next().is_none()
     }
 
+    /// Like [`Survey::is_gone`] for any WAL from `lsn` on. A safekeeper that is stuck has old WAL, but not what follows.
+    pub fn has_gap_behind(&self, lsn: Lsn, now: Instant) -> bool {
+        let further = |lsn: &Lsn| self.sources(*lsn, now).map(|(_, commit_lsn)| commit_lsn).max();
+        std::iter::successors(Some(lsn), further).any(|lsn| self.is_gone(lsn, now))
+    }
+
     fn fresh(&self, now: Instant) -> impl Iterator<Item = (usize, &AcceptorStatus)> {
         self.reports.iter().enumerate().filter_map(move |(safekeeper, report)| {
             report.as_ref().filter(|report| now.since(report.asked) < FRESH).map(|report| (safekeeper, &report.status))
