@@ -12,7 +12,7 @@ use std::{
 
 use consensus::message::{AcceptorMessage, ProposerMessage};
 use driver::{Connection, Detached, Listener, Reader};
-use identity::Call;
+use identity::{Call, Caller, Role};
 use layers::Striping;
 use logstore::{Log, Reader as LogReader};
 use pgtypes::Lsn;
@@ -36,6 +36,8 @@ use crate::{
 /// Connections of the append port that may be open at a time; further ones are told that the safekeeper is busy. With 1,000 logs,
 /// 1,000 connections are those of proposers.
 const CONNECTIONS_MAX: usize = 4096;
+/// How many of them may have a follower's certificate, which users hold, too. A shipper needs two.
+const FOLLOWER_CONNECTIONS_MAX: usize = 256;
 
 /// How often a reader receives the commit position while nothing is committed.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -49,22 +51,28 @@ const SMALL_READS: u32 = 8;
 /// Spare capacity for the next read while each read fills the buffer. It saves system calls, and fewer messages are cut in two.
 const LARGE_READ_BYTES: usize = 256 << 10;
 
-static OPEN: AtomicUsize = AtomicUsize::new(0);
+static FREE: AtomicUsize = AtomicUsize::new(CONNECTIONS_MAX);
+static FREE_FOR_FOLLOWERS: AtomicUsize = AtomicUsize::new(FOLLOWER_CONNECTIONS_MAX);
 
-/// One of the at most [`CONNECTIONS_MAX`] open connections; dropping it makes room for another.
-struct Permit;
+/// One of a limited number of places for connections; dropping it makes room for another.
+struct Permit(&'static AtomicUsize);
 
 impl Permit {
-    fn take() -> Option<Self> {
-        let taken =
-            OPEN.fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| (open < CONNECTIONS_MAX).then_some(open + 1));
-        taken.ok().map(|_| Permit)
+    fn take(free: &'static AtomicUsize) -> Option<Self> {
+        free.fetch_update(Ordering::AcqRel, Ordering::Acquire, |free| free.checked_sub(1)).ok().map(|_| Permit(free))
+    }
+
+    /// The further place that a follower needs, and no other caller. The error is the text of the refusal.
+    fn take_if_follower(caller: &Caller) -> Result<Option<Self>, String> {
+        let is_follower = matches!(caller, Caller::Certified(peer) if peer.role == Role::Follower);
+        let full = || format!("{FOLLOWER_CONNECTIONS_MAX} connections of followers are open");
+        is_follower.then(|| Permit::take(&FREE_FOR_FOLLOWERS).ok_or_else(full)).transpose()
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        OPEN.fetch_sub(1, Ordering::AcqRel);
+        self.0.fetch_add(1, Ordering::AcqRel);
     }
 }
 
@@ -72,7 +80,7 @@ impl Drop for Permit {
 struct Client {
     peer: IpAddr,
     frames: FrameReader,
-    _permit: Permit,
+    _permits: (Permit, Option<Permit>),
 }
 
 /// Accepts connections until the process ends.
@@ -98,7 +106,7 @@ async fn greet(core: Rc<Core>, connection: Connection, greetings: Rc<Greetings>)
         oldest.close();
         note(process, peer, "crowd", &format!("{GREETINGS_MAX} connections wait to be greeted: the oldest was closed"));
     }
-    let greeting = transport::greet(connection, process.tls.as_ref(), Permit::take, decode_hello);
+    let greeting = transport::greet(connection, process.tls.as_ref(), || Permit::take(&FREE), decode_hello);
     let Greeted { connection, frames, hello, permit } = match greeting.await {
         Ok(greeted) => greeted,
         Err(NotGreeted::Gone) => return,
@@ -121,10 +129,14 @@ async fn greet(core: Rc<Core>, connection: Connection, greetings: Rc<Greetings>)
         Purpose::Feed { .. } => Call::Feed,
     };
     let caller = process.caller(connection.peer_certificate().as_deref());
-    if let Err(error) = caller.and_then(|caller| caller.authorize(call, hello.log)) {
-        return refuse(process, peer, connection, ErrorCode::NotAllowed, error.to_string()).await;
-    }
-    let client = Client { peer, frames, _permit: permit };
+    let caller = match caller.and_then(|caller| caller.authorize(call, hello.log).map(|()| caller)) {
+        Ok(caller) => caller,
+        Err(error) => return refuse(process, peer, connection, ErrorCode::NotAllowed, error.to_string()).await,
+    };
+    let client = match Permit::take_if_follower(&caller) {
+        Ok(of_follower) => Client { peer, frames, _permits: (permit, of_follower) },
+        Err(text) => return refuse(process, peer, connection, ErrorCode::Busy, text).await,
+    };
     let owner = core.cores.owner_of(hello.log);
     if owner == core.index {
         return serve(core, connection, hello, client).await;
@@ -391,4 +403,25 @@ async fn stream(log: &Rc<LogRunner>, mut connection: Connection, client: Client,
         }
     };
     refuse(log.process(), client.peer, connection, farewell.0, farewell.1).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use identity::Peer;
+    use pgtypes::ClusterId;
+
+    use super::*;
+
+    #[test]
+    fn followers_cannot_take_the_places_of_other_roles() {
+        let take = |role| {
+            let peer = Peer { cluster: ClusterId::default(), branch: None, role, name: "peer".to_owned() };
+            Permit::take_if_follower(&Caller::Certified(peer))
+        };
+        let mut open: Vec<_> = (0..CONNECTIONS_MAX).map_while(|_| take(Role::Follower).ok()).collect();
+        assert_eq!(FOLLOWER_CONNECTIONS_MAX, open.len());
+        assert!(take(Role::Compute).is_ok());
+        open.pop();
+        assert!(take(Role::Follower).is_ok());
+    }
 }
