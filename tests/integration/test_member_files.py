@@ -116,7 +116,7 @@ def test_every_key_of_the_engine_has_a_meaning() -> None:
     """A field without a doc comment would be an empty row in the reference."""
     roles = json.loads(subprocess.check_output([environment().lakebase, "config-keys"], timeout=120))["keys"]
 
-    assert set(roles) == set(ENGINE_ROLES)
+    assert set(roles) == {*ENGINE_ROLES, "shipper"}
     assert [(role, key["name"]) for role, keys in roles.items() for key in keys if not key["meaning"]] == []
 
 

@@ -19,7 +19,7 @@ from lakebase_operator.plan.reports import ComputeRole
 from lakebase_testing.documented_metrics import Metric, documented
 
 CRATES = Path(__file__).parents[3] / "engine" / "crates"
-ENGINE = ("compute", "pageserver", "safekeeper")
+ENGINE = ("compute", "pageserver", "safekeeper", "shipper")
 
 
 def sources(crate: str) -> str:
@@ -38,7 +38,7 @@ def test_the_engine_exports_what_is_documented(crate: str) -> None:
         return re.search(rf'"({name}|{stem})"', text) is not None
 
     of_crate = [metric for metric in documented() if metric.program == f"lakebase_{crate}"]
-    assert len(of_crate) > 20
+    assert len(of_crate) > (5 if crate == "shipper" else 20)
     assert [metric.name for metric in of_crate if not is_exported(metric)] == []
 
 
@@ -49,7 +49,7 @@ def test_what_the_engine_exports_is_documented(crate: str) -> None:
     endings = ("", "_total", "_bytes", "_seconds", "_bytes_total")
     registered = re.findall(r'registry\.register(?:_with_unit)?\(\s*"(\w+)"', sources(crate))
 
-    assert len(registered) > 9
+    assert len(registered) > (5 if crate == "shipper" else 9)
     assert [name for name in registered if not any(name + ending in known for ending in endings)] == []
 
 

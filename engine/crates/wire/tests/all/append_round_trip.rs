@@ -466,6 +466,23 @@ fn frame_of_version_1_never_changes() {
 }
 
 #[test]
+fn first_frames_of_a_shipper_never_change() {
+    let frames = include_bytes!("../../../../../tests/compat/append/ship-v1.frames");
+    let log = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
+    let messages = [Message::Hello(Hello { log, system_id: SystemId(7), purpose: Purpose::Ship }), Message::AskStatus];
+
+    assert_eq!(
+        frames[..],
+        messages.each_ref().map(|message| encode_to_vec(message).expect("within the limits")).concat()
+    );
+    let mut reader = FrameReader::new();
+    reader.feed(frames);
+    for message in messages {
+        assert_eq!(Ok(message), decode(reader.next().expect("a valid stream").expect("a whole frame")));
+    }
+}
+
+#[test]
 fn append_with_a_wrong_length_is_refused() {
     let append = Append { end_lsn: Lsn(16), ..heartbeat() };
     let refused = WireError::BadValue { field: "append.end_lsn" };
