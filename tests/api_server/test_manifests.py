@@ -16,7 +16,7 @@ from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.network_policy import policies
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.examples import example_manifest, lakebase_examples
 from lakebase_testing.grammar import cases
 from lakebase_testing.kubernetes import TOP, CommandFailed, Document, Lakebase, Namespace, wait_for

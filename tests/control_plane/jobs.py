@@ -9,6 +9,7 @@ from control_plane.storage import Storage
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.plan.branch_model import MakeBranch, UpgradeJob
 from lakebase_operator.plan.cluster.branch_point import even_shards
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, RemoveJob
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.resources.upgrade import UPGRADE_JOB, Conversion
@@ -30,7 +31,7 @@ class Jobs:
         self._converting: tuple[int, Conversion] | None = None
         """When the last job of an upgrade began, and what it was asked."""
 
-    def carry_out(self, step: ImportJob | BackupJob | LookupJob | ProofJob | UpgradeJob | RemoveJob, now: int) -> None:
+    def carry_out(self, step: ImportJob | RunJob | RemoveJob, now: int) -> None:
         """Starts or removes a job. A backup copies what the main branch has flushed at this moment."""
         name = "proof" if isinstance(step, ProofJob) else "backup"
         if isinstance(step, RemoveJob):
@@ -43,6 +44,7 @@ class Jobs:
                 self.by_name[UPGRADE_JOB] = ObservedJob(UPGRADE_JOB, step.asked.branch, JobState.RUNNING)
                 self._converting = now, step.asked
         elif name not in self.by_name:
+            assert isinstance(step, BackupJob | LookupJob | ProofJob), f"the model does not know {step}"
             main = self.storage.list.main
             data = self.storage.data[main]
             lsn = min(data.flushed.get(shard, START_LSN) for shard in numbers(data.maps.newest.serving))

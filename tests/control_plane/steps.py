@@ -18,9 +18,9 @@ from lakebase_operator.plan.branch_model import (
     RemoveBranch,
     SetDefaultLog,
     ShareLayers,
-    UpgradeJob,
 )
 from lakebase_operator.plan.client_model import CloseBranchPorts, PausePooler, ProxyStep, ResumePooler, SetRoute
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import (
     CreateLog,
     DeclareDatabase,
@@ -37,7 +37,6 @@ from lakebase_operator.plan.model import (
     SetMembership,
     StopMember,
 )
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores, SetMain
@@ -72,7 +71,7 @@ class Steps:
             case PointEndpoints(endpoints):
                 loop.endpoints = endpoints
                 self.rules.judge_route(loop, endpoints)
-            case ImportJob() | BackupJob() | LookupJob() | ProofJob() | UpgradeJob() | RemoveJob():
+            case ImportJob() | RunJob() | RemoveJob():
                 self.jobs.carry_out(step, now)
             case SetRoute() | CloseBranchPorts() | PausePooler() | ResumePooler():
                 self._call_proxy(loop, step, now)

@@ -20,9 +20,9 @@ from lakebase_operator.plan.operations.backup.step_types import LookupJob
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import find_engine
 from lakebase_operator.platform.local.jobs import Jobs
-from lakebase_operator.resources.kubernetes.backup_pods import lookup_pod
+from lakebase_operator.resources.kubernetes.job_pod import job_pod
 from lakebase_operator.resources.kubernetes.meta import Owner
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.backups import copies, kept, lakebase, missing_and_unnamed, record, run_engine
 from lakebase_testing.cloud_bucket import CloudBucket, cloud_bucket
 from lakebase_testing.environment import environment, is_root, scratch
@@ -219,7 +219,8 @@ def test_lookups_of_both_platforms_find_only_a_backup_that_is_there(
         return jobs.seen()["backup"].state
 
     def finds(number: int) -> set[bool]:
-        pod: Any = lookup_pod(cluster.spec, Owner("demo", "shop", "u"), backup, CLUSTER, "key", Defaults("e"), number)
+        step = LookupJob(backup, CLUSTER, "key", number)
+        pod: Any = job_pod(cluster, Owner("demo", "shop", "u"), step.describe, Defaults("e"))
         [container] = pod["spec"]["containers"]
         path = {"PATH": f"{Path(settings.engine.lakebase).parent}:{os.defpath}"}
         ended = subprocess.run([*container["command"], *container["args"]], env=path, check=False)

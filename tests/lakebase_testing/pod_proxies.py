@@ -26,7 +26,8 @@ from lakebase_operator.proxy.pgbouncer_handover import LIBRARY_VARIABLE
 from lakebase_operator.resources import pg_hba
 from lakebase_operator.resources import pooler_config as rendering
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.site import PORTS_OF, PROXY_ROLES, Place, Port, Role
+from lakebase_operator.resources.roles import ROLES
+from lakebase_operator.resources.site import Place, Port, Role
 from lakebase_testing.certificates import Authority, Credentials
 from lakebase_testing.environment import postgres_owner, scratch
 from lakebase_testing.ports import free_port
@@ -101,8 +102,8 @@ class Scene(PodSite):
 
     def place(self, name: str, role: Role) -> Place:
         if name not in self._places:
-            own = self.authority.issue_for_postgres("client" if role in PROXY_ROLES else role.value, name).libpq()
-            ports = {port: free_port() for port in PORTS_OF[role]}
+            own = self.authority.issue_for_postgres(ROLES[role].certificate, name).libpq()
+            ports = {port: free_port() for port in ROLES[role].ports}
             files = own["sslcert"], own["sslkey"], own["sslrootcert"]
             place = Place("127.0.0.1", "127.0.0.1", ports, str(self.root / f"{name}.data"), *files)
             of_pod = super().place(name, role)

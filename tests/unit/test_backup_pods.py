@@ -25,10 +25,11 @@ from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.jobs import Jobs, job_of
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, annotations, metadata
-from lakebase_operator.resources.kubernetes.backup_pods import ANNOTATION_SQL, backup_pod
+from lakebase_operator.resources.kubernetes.job_pod import ANNOTATION_SQL, job_pod
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.kubernetes.pod import Defaults, pod, template
+from lakebase_operator.resources.kubernetes.pod import pod, template
 from lakebase_operator.resources.kubernetes.site import PodSite
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.pageserver import page_server
 from lakebase_operator.resources.site import Role
 from lakebase_testing.api_in_memory import ApiInMemory, served
@@ -224,8 +225,8 @@ def test_backup_and_verification_start_once_and_are_removed_separately() -> None
             api = Api(access)
             jobs = Jobs(ObjectWriter(api, Objects(api, (), lambda found, is_gone: None), OWNER), DEFAULTS)
             for key in ("first", "late"):
-                await jobs.back_up(CLUSTER, BackupJob(backup, "c", key))
-                await jobs.verify(CLUSTER, ProofJob(backup, "c", key, (1, 4)))
+                await jobs.run(CLUSTER, BackupJob(backup, "c", key))
+                await jobs.run(CLUSTER, ProofJob(backup, "c", key, (1, 4)))
             seen = {name: job.key for name, job in jobs.seen().items()}
             await jobs.remove("backup")
             await api.close()
@@ -256,7 +257,7 @@ def test_report_for_support_hides_the_backups_keys_and_the_users_sql() -> None:
 def test_only_the_pod_of_a_kept_backup_is_told_to_keep_it() -> None:
     """Scheduled backups follow the policy alone."""
     assert CLUSTER.spec.backup is not None
-    kept = backup_pod(CLUSTER.spec, OWNER, CLUSTER.spec.backup, "c", "key", DEFAULTS, 720, ("0/8", 5))
+    kept = job_pod(CLUSTER, OWNER, BackupJob(CLUSTER.spec.backup, "c", "key", 720, ("0/8", 5)).describe, DEFAULTS)
 
     for name, value in {"KEEP_FOR_HOURS": "720", "COMMITTED_LSN": "0/8", "COMMITTED_AT_MS": "5"}.items():
         assert {"name": f"LAKEBASE_{name}", "value": value} in container(kept)["env"]

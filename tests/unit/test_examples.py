@@ -13,7 +13,7 @@ from lakebase_operator.cli.kubernetes.render import ENGINE_IMAGE, objects_of
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.documents import TOP
 from lakebase_testing.examples import EXAMPLES, branch_examples, example_manifest, lakebase_examples
 

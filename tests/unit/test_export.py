@@ -18,7 +18,7 @@ from lakebase_operator.platform.kubernetes.custom_resources import with_status
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.export_pod import export_pod
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.api_in_memory import ApiInMemory, as_current_cluster
 
 SHOP = "/api/v1/namespaces/shop"

@@ -26,7 +26,7 @@ from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.resources.kubernetes.import_pod import import_pod, reader
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.api_in_memory import ApiInMemory, served
 
 NOW = datetime(2026, 1, 1, 12, 0, 0, tzinfo=UTC)

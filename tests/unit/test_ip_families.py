@@ -21,7 +21,7 @@ from lakebase_operator.platform.kubernetes.watch_cache import annotations, label
 from lakebase_operator.platform.local.directory import LOOPBACK_IPV6, Directory, Settings, is_free
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.examples import example_manifest
 from lakebase_testing.operator_family import write_branch

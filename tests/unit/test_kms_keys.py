@@ -12,7 +12,7 @@ from lakebase_operator.naming import ANNOTATION_REVISION, ANNOTATION_TEMPLATE
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.resources.kubernetes.meta import Object
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.examples import example_manifest
 
 KEY, BACKUP_KEY = "AWS_SSE_KMS_KEY_ID", "BACKUP_AWS_SSE_KMS_KEY_ID"

@@ -9,7 +9,7 @@ from lakebase_operator.api.manifest import parse_cluster
 from lakebase_operator.cli.kubernetes.render import objects_of
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.examples import example_manifest
 from lakebase_testing.golden import check_golden
 

@@ -14,8 +14,8 @@ from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
 from lakebase_operator.resources.kubernetes.network_policy import proxy_policy
-from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_operator.resources.kubernetes.site import PodSite
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.pooler_config import pooler
 from lakebase_operator.resources.site import PROXY_ROLES
 from lakebase_testing.api_in_memory import ApiInMemory

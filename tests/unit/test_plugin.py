@@ -17,7 +17,7 @@ from lakebase_operator.cli.verbs.fence import confirmation, unconfirmed
 from lakebase_operator.platform.kubernetes.custom_resources import with_mistake, with_status
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 
 TOP = Path(__file__).parents[2]
 FOUND: Object = {

@@ -1,4 +1,4 @@
-"""Clients of the members' admin ports: safekeepers, page servers, compute agents, proxies, poolers and the mirror.
+"""Clients of the members' admin ports: safekeepers, page servers, compute agents, proxies, poolers and the other roles.
 
 HTTP with mutual TLS. Answers are parsed into typed reports here. Each call has one overall timeout. Retrying is left to the
 caller, except that a GET or PUT is resent once if its pooled connection was closed. Knows nothing about where members run. The
@@ -19,7 +19,6 @@ from pydantic_core import from_json
 
 from lakebase_operator.api import proxy as wire
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
-from lakebase_operator.api.lakehouse import MirrorReport
 from lakebase_operator.api.point_in_time import Moment, Time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn
 from lakebase_operator.api.status import Configuration, Identity
@@ -68,6 +67,7 @@ _ANSWER_BYTES_MAX = 1 << 20
 _HISTORY_BYTES_MAX = 16 << 20
 
 T = TypeVar("T", bound=BaseModel)
+Report = TypeVar("Report")
 
 
 @dataclass(frozen=True)
@@ -95,16 +95,16 @@ class AdminClient:
     role = ""
     """The role that the member's certificate must carry."""
 
-    def __init__(self, context: ssl.SSLContext, address: str, name: str, server_name: str = "") -> None:
+    def __init__(self, context: ssl.SSLContext, address: str, name: str, server_name: str = "", role: str = "") -> None:
         """context: modified, so not to be shared; address: `host:port`; name: the member's name, which its certificate must
         carry.
 
-        server_name: the host that the certificate is for, where `address` names another one.
+        server_name: the host that the certificate is for, where `address` names another one; role: in place of the class's.
         """
         self._name = name
         self._url = f"https://{address}"
         self._server_name = server_name or None
-        context.sslobject_class = _verifying_peer(self.role, name)
+        context.sslobject_class = _verifying_peer(role or self.role, name)
         self._context = context
         self._session: aiohttp.ClientSession | None = None
 
@@ -318,14 +318,12 @@ class ComputeAgent(AdminClient):
         await self._call("PUT", "/v1/shards", Reply, {"version": version, "shards": [asdict(each) for each in shards]})
 
 
-class Mirror(AdminClient):
-    """The admin port of a lakehouse's mirror."""
+class Reporting(AdminClient):
+    """The admin port of a member whose role's record names a `report`."""
 
-    role = "client"
-
-    async def status(self) -> MirrorReport:
+    async def status(self, kind: type[Report]) -> Report:
         """`GET /v1/status`. Raises: CallFailed."""
-        return (await self._call("GET", "/v1/status", RootModel[MirrorReport])).root
+        return (await self._call("GET", "/v1/status", RootModel[kind])).root
 
 
 class Proxy(AdminClient):

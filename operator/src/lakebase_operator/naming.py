@@ -176,19 +176,9 @@ def export_job(cluster: str) -> str:
     return f"{check_cluster_name(cluster)}-export"
 
 
-def backup_job(cluster: str) -> str:
-    """Returns the name of the pod that makes a backup."""
-    return f"{check_cluster_name(cluster)}-backup"
-
-
-def verification_job(cluster: str) -> str:
-    """Returns the name of the pod that verifies a backup, `demo-proof`."""
-    return f"{check_cluster_name(cluster)}-proof"
-
-
-def upgrade_job(cluster: str) -> str:
-    """Returns the name of the pod that converts the catalogs for a later major of PostgreSQL."""
-    return f"{check_cluster_name(cluster)}-upgrade"
+def single(cluster: str, kind: str) -> str:
+    """Returns the name of a job's pod, `demo-backup`, or of the only member of a role. kind: the job's name, or the role."""
+    return f"{check_cluster_name(cluster)}-{kind}"
 
 
 def removal(cluster: str, identity: str) -> str:

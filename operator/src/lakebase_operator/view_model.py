@@ -12,7 +12,6 @@ from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVe
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, Origin, RestoreKind, RestoreRecord
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.crash_status import Crash
-from lakebase_operator.api.lakehouse import STARTING, MirrorReport
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import (
     ClusterStatus,
@@ -37,7 +36,8 @@ from lakebase_operator.plan.reports import (
     Standing,
 )
 from lakebase_operator.resources.compute import SPARE
-from lakebase_operator.resources.site import LAKE_ROLES, PROXY_ROLES, Role
+from lakebase_operator.resources.roles import ROLES, StatusReport
+from lakebase_operator.resources.site import Role
 
 Report = TypeVar("Report")
 
@@ -63,7 +63,7 @@ _STEPS = ("detect", *(phase.value for phase in FailoverPhase))
 _STANDINGS: Mapping[Standing | None, str] = {Standing.JOINING: "joins", Standing.LEAVING: "leaves"}
 ASLEEP = "asleep"
 """The state of a safekeeper that was stopped because no branch is awake."""
-_ORDER = (Role.COMPUTE, Role.SAFEKEEPER, Role.PAGE_SERVER, *PROXY_ROLES, *LAKE_ROLES)
+_ORDER = tuple(ROLES)
 
 
 @dataclass(frozen=True)
@@ -490,7 +490,7 @@ def _own_log(status: ClusterStatus, report: SafekeeperReport | None) -> LogRepor
 
 def _other_state(status: ClusterStatus, member: ObservedMember | None) -> str:
     """Returns `Member.of_state`."""
-    if member is None or member.role in (Role.SAFEKEEPER, *PROXY_ROLES) or status.identity is None:
+    if member is None or member.role not in (Role.COMPUTE, Role.PAGE_SERVER) or status.identity is None:
         return ""
     branch = member.labels.get("branch", status.identity.branch)
     if branch == status.identity.branch:
@@ -500,8 +500,7 @@ def _other_state(status: ClusterStatus, member: ObservedMember | None) -> str:
 
 def _of_other_state(observed: Observed, member: ObservedMember, state: str) -> Member:
     """Members of a new state are still starting and those of an old one are ending, so neither is a trouble."""
-    role = "compute" if member.role is Role.COMPUTE else "page server"
-    row = Member(member.name, member.role, role, state="is being removed", of_state=state)
+    row = Member(member.name, member.role, ROLES[member.role].title, state="is being removed", of_state=state)
     if state == "old":
         return row
     if member.role is Role.COMPUTE:
@@ -515,10 +514,10 @@ def _of_other_state(observed: Observed, member: ObservedMember, state: str) -> M
 def _member(observed: Observed, status: ClusterStatus, name: str, member: ObservedMember, commit: int) -> Member:
     if state := _other_state(status, member):
         return _of_other_state(observed, member, state)
-    row = Member(name, member.role, role="", note=member.start_problem)
+    row = Member(name, member.role, ROLES[member.role].title, note=member.start_problem)
     is_stopped = status.is_without_safekeepers or (not member.instance and are_safekeepers_on_demand(observed))
     if member.role is Role.SAFEKEEPER and is_stopped:
-        return replace(row, role="safekeeper", state=ASLEEP)
+        return replace(row, state=ASLEEP)
     if not member.running:
         row = replace(row, end=member.exit or "ended")
     match member.role:
@@ -531,18 +530,15 @@ def _member(observed: Observed, status: ClusterStatus, name: str, member: Observ
             return _compute(row, observed.computes.get(name, LastReport()), commit)
         case Role.SAFEKEEPER:
             last = observed.safekeepers.get(name, LastReport[SafekeeperReport]())
-            return _safekeeper(replace(row, role="safekeeper"), last, _own_log(status, last.report), commit)
+            return _safekeeper(row, last, _own_log(status, last.report), commit)
         case Role.PAGE_SERVER:
-            return _page_server(replace(row, role="page server"), observed.page_servers.get(name, LastReport()), commit)
+            return _page_server(row, observed.page_servers.get(name, LastReport()), commit)
         case Role.POOLER | Role.PROXY:
-            return _proxy(replace(row, role=member.role.value), observed.proxies.get(name, LastReport()))
-        case Role.LAKEHOUSE:
-            report = observed.lakehouse.report or MirrorReport(problem=STARTING)
-            if report.problem:
-                return replace(row, role="mirror", state="starts" if report.problem == STARTING else "fails")
-            return replace(row, role="mirror", state=f"{report.lag_seconds:.0f} s behind")
-        case Role.LAKE_REPLICA:
-            return replace(row, role="mirror's replica", state="runs")
+            return _proxy(row, observed.proxies.get(name, LastReport()))
+        case _:
+            report = observed.reports.get(name, LastReport[StatusReport]()).report
+            unreported = "runs" if ROLES[member.role].report is None else "starts"
+            return replace(row, state=unreported if report is None else report.summary)
 
 
 def _role(status: ClusterStatus, member: ObservedMember) -> str:

@@ -64,7 +64,7 @@ def test_only_the_replica_restarts_for_a_new_shard_map(running: Observed) -> Non
 )
 def test_condition_names_the_worst(running: Observed, report: MirrorReport | None, reason: str) -> None:
     """The lakebase itself stays ready."""
-    status = plan(CLUSTER, replace(running, lakehouse=LastReport(report))).status
+    status = plan(CLUSTER, replace(running, reports={"demo-lakehouse": LastReport(report)})).status
 
     assert [it.reason for it in status.conditions if it.type == "Lakehouse"] == [reason]
     assert status.holds("Ready")

@@ -18,7 +18,7 @@ from lakebase_operator.plan.core.computes import STARTS_MAX
 from lakebase_operator.plan.model import EnsureMember, Observed, Request, RequestKind
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeRole, LastReport, PageServerReport
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.view_model import from_observed
 
 SETTING = {"parameters": {"max_connections": "200"}}

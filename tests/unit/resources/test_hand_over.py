@@ -8,8 +8,8 @@ import pytest
 
 from control_plane.clusters import demo
 from lakebase_operator.cli.kubernetes.render import objects_of
-from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_operator.resources.kubernetes.site import CONFIGURATION, POSTGRES_BIN
+from lakebase_operator.resources.kubernetes.templates import Defaults
 
 
 @pytest.mark.parametrize(

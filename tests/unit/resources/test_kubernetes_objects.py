@@ -34,8 +34,6 @@ from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import (
     NODES,
     ZONE,
-    Defaults,
-    Template,
     asks_for_too_much,
     growth,
     is_smaller,
@@ -46,6 +44,7 @@ from lakebase_operator.resources.kubernetes.pod import (
 )
 from lakebase_operator.resources.kubernetes.removal import Remains, read_remains, removal_job
 from lakebase_operator.resources.kubernetes.site import PodSite
+from lakebase_operator.resources.kubernetes.templates import Defaults, Template
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server
 from lakebase_operator.resources.safekeeper import safekeeper

@@ -263,3 +263,10 @@ class MirrorReport:
     is_verifying: bool = False
     unnamed_views: tuple[str, ...] = ()
     """The first materialized views that are not mirrored, because only a pattern of `tables` matches them."""
+
+    @property
+    def summary(self) -> str:
+        """The mirror's state in a few words."""
+        if self.problem:
+            return "starts" if self.problem == STARTING else "fails"
+        return f"{self.lag_seconds:.0f} s behind"

@@ -12,12 +12,16 @@ from enum import StrEnum
 
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.branch_status import BranchEntry, BranchState
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.point_in_time import Moment
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Identity
+from lakebase_operator.naming import page_server
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.reports import ShardRange
-from lakebase_operator.resources.upgrade import Conversion
+from lakebase_operator.resources.job import Access, JobDescription, JobSite
+from lakebase_operator.resources.upgrade import UPGRADE_JOB, Conversion, upgrade_arguments
 
 _ENDED_PHASES = (BranchState.EXPIRED.value, BranchState.REFUSED.value)
 
@@ -201,10 +205,23 @@ class MakeBranch:
 
 
 @dataclass(frozen=True)
-class UpgradeJob:
-    """Starts `lakebase upgrade-branch` as the job `upgrade`, unless that job exists. Its key is the UUID of the new branch."""
+class UpgradeJob(RunJob):
+    """`lakebase upgrade-branch`, as the job `upgrade`. Its key is the UUID of the new branch."""
 
     asked: Conversion
+
+    def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
+        """The job reads the parent's pages from its page servers, and writes the branch to object storage."""
+        name, asked = cluster.metadata.name, self.asked
+        return JobDescription(
+            name=UPGRADE_JOB,
+            key=asked.branch,
+            arguments=upgrade_arguments(asked, name, where.site),
+            own_store=Access.WRITE,
+            has_report=False,
+            certificate_of=page_server(name, asked.parent_shards[0]),
+            converts_majors=asked.majors,
+        )
 
 
 @dataclass(frozen=True)

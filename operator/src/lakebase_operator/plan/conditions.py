@@ -47,7 +47,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.reshard.status import failed_resharding
 from lakebase_operator.plan.operations.sleep.status import available_in_sleep, page_service_in_sleep
 from lakebase_operator.plan.reports import CallProblem, MemberReport, StorageTrouble
-from lakebase_operator.resources.site import LAKE_ROLES
+from lakebase_operator.resources.roles import ROLES
 
 QUICK_ENDS_MAX = 3
 """A member that crashed at startup this many times in a row is reported as unable to start."""
@@ -376,7 +376,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         yield "PagesAheadOfLog", text
     optional = moving(draft)
     for name, member in sorted(observed.members.items()):
-        if name in optional or member.role in LAKE_ROLES:
+        if name in optional or ROLES[member.role].is_optional:
             continue
         if member.start_problem:
             yield "CannotStart", f"{name}: {member.start_problem}"

@@ -20,7 +20,6 @@ from enum import StrEnum
 from types import MappingProxyType
 
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
-from lakebase_operator.api.lakehouse import MirrorReport
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, Identity
 from lakebase_operator.plan.branch_model import (
@@ -32,10 +31,9 @@ from lakebase_operator.plan.branch_model import (
     FlushLayers,
     FoundMoment,
     Host,
-    UpgradeJob,
 )
 from lakebase_operator.plan.client_model import ActivityReport, ProxyReport, ProxyStep
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
@@ -51,6 +49,7 @@ from lakebase_operator.plan.reports import (
 )
 from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply
 from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.roles import StatusReport
 from lakebase_operator.resources.shard_map import ShardAddress
 from lakebase_operator.resources.site import Role, Site
 
@@ -352,7 +351,8 @@ class Observed:
     computes: Mapping[str, LastReport[ComputeReport]] = field(default_factory=lambda: MappingProxyType({}))
     proxies: Mapping[str, LastReport[ProxyReport]] = field(default_factory=lambda: MappingProxyType({}))
     """The reports of proxies and poolers."""
-    lakehouse: LastReport[MirrorReport] = field(default_factory=LastReport[MirrorReport])
+    reports: Mapping[str, LastReport[StatusReport]] = field(default_factory=lambda: MappingProxyType({}))
+    """By member, for the roles whose record names a `report`. No observation waits for these, so each may be a round old."""
     waiting_clients: int = 0
     """The clients that wait at the local proxy, counted as in a `ProxyReport`."""
     activities: Mapping[str, LastReport[ActivityReport]] = field(default_factory=lambda: MappingProxyType({}))
@@ -595,10 +595,7 @@ Step = (
     | StopMember
     | RemoveMember
     | ImportJob
-    | BackupJob
-    | LookupJob
-    | ProofJob
-    | UpgradeJob
+    | RunJob
     | FlushLayers
     | RemoveJob
     | CreateLog

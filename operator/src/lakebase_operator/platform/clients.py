@@ -10,13 +10,14 @@ from lakebase_operator.admin_clients import (
     AdminClient,
     ComputeAgent,
     Credentials,
-    Mirror,
     PageServer,
     Proxy,
+    Reporting,
     Safekeeper,
 )
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
+from lakebase_operator.resources.roles import ROLES, StatusReport
 from lakebase_operator.resources.site import Role
 
 AnyClient = TypeVar("AnyClient", bound=AdminClient)
@@ -24,7 +25,8 @@ _KINDS = {
     Role.SAFEKEEPER: Safekeeper,
     Role.PAGE_SERVER: PageServer,
     Role.COMPUTE: ComputeAgent,
-    Role.LAKEHOUSE: Mirror,
+    Role.POOLER: Proxy,
+    Role.PROXY: Proxy,
     Role.LAKE_REPLICA: ComputeAgent,
 }
 
@@ -87,17 +89,19 @@ class Clients:
         # Both have the same admin port.
         return self._client(name, Role.POOLER, Proxy)
 
-    def mirror(self, name: str) -> Mirror:
-        """Returns the client of the mirror. Raises: CallFailed while there is no certificate."""
-        return self._client(name, Role.LAKEHOUSE, Mirror)
-
     def shared_proxy(self, name: str) -> Proxy:
         """Returns the client of the lakebase's proxy, for a branch. Raises: CallFailed while there is no certificate."""
         return (self._shared or self).proxy(name)
 
-    def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Proxy | Mirror:
-        """Returns the client of any member. Raises: CallFailed while there is no certificate."""
-        return self._client(name, role, _KINDS.get(role, Proxy))
+    async def report(self, name: str, role: Role) -> StatusReport:
+        """Asks a member for the report that the record of its role names. Raises: CallFailed."""
+        kind = ROLES[role].report
+        assert kind is not None, f"a {role} has a client of its own"
+        return await self._client(name, role, Reporting).status(kind)
+
+    async def check(self, name: str, role: Role) -> None:
+        """Asks any member for its status. Raises: CallFailed unless it answers, with a certificate that is trusted."""
+        await (self._client(name, role, _KINDS[role]).status() if role in _KINDS else self.report(name, role))
 
     async def ask_history(self, name: str, questions: list[dict[str, object]]) -> list[dict[str, object]]:
         """Asks a page server about the history. Raises: CallFailed."""
@@ -123,7 +127,7 @@ class Clients:
                 return known[1]
             self._close(known[1])
         try:
-            client = kind(credentials.context(), address.address, name, address.server_name)
+            client = kind(credentials.context(), address.address, name, address.server_name, ROLES[role].certificate)
         except (OSError, ssl.SSLError) as error:
             raise CallFailed(CallProblem.TLS, f"{credentials.certificate}: {error}") from error
         self._clients[name] = (address, client)

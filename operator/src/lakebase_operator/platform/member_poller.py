@@ -13,7 +13,6 @@ from typing import Generic, TypeVar
 
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.api.lakehouse import MirrorReport
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch.endpoints import shared_proxy
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
@@ -30,6 +29,7 @@ from lakebase_operator.platform.poll import Poll
 from lakebase_operator.platform.proxies import KNOCK_WAIT_MS, BranchKnocks, Knocks, proxy_report
 from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.platform.store_check import StoreCheck
+from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import PROXY_ROLES, Role, Site
 from lakebase_operator.tasks import Background
 
@@ -163,7 +163,9 @@ class MemberPoller:
         self._proxies = _RolePolls(
             lambda name: proxy_report(clients, name, branch=self._only_log if name == self._shared_proxy else "")
         )
-        self._mirrors = _RolePolls(lambda name: clients.mirror(name).status())
+        self._reports = {
+            role: _RolePolls(partial(clients.report, role=role)) for role, record in ROLES.items() if record.report
+        }
         # In a branch, the name of the lakebase's proxy if that holds its clients.
         self._shared_proxy = ""
         self.branch_knocks = BranchKnocks(lambda name: clients.proxy(name).waiting_branches(KNOCK_WAIT_MS))
@@ -266,7 +268,7 @@ class MemberPoller:
             request=request,
             migrations=self._migrations.seen(),
             proxies=proxies,
-            lakehouse=next(iter(self._mirrors.last_report(began_at).values()), LastReport[MirrorReport]()),
+            reports={name: last for it in self._reports.values() for name, last in it.last_report(began_at).items()},
             activities=self._activities.last_report(began_at),
             host=host,
             declared_branches=declared,
@@ -314,7 +316,7 @@ class MemberPoller:
             self._page_servers,
             self._computes,
             self._proxies,
-            self._mirrors,
+            *self._reports.values(),
             self._endpoint,
             self._sort_order,
             self._store_check,
@@ -351,9 +353,10 @@ class MemberPoller:
             self._requests |= {self._endpoint.begin(): self._endpoint.is_silent}
 
     def _begin_for_clients(self, cluster: Declared, status: ClusterStatus, roles: Mapping[str, Role]) -> None:
-        """Polls proxies, poolers, the mirror and the computes' activity."""
-        # No observation waits for the mirror: a report from the round before is good enough.
-        self._mirrors.begin(name for name, role in roles.items() if role is Role.LAKEHOUSE)
+        """Polls proxies, poolers, the roles with a `report`, and the computes' activity."""
+        # No observation waits for these: a report from the round before is good enough.
+        for role, polls in self._reports.items():
+            polls.begin(name for name, found in roles.items() if found is role)
         proxies = self._proxies.begin(name for name, role in roles.items() if role in PROXY_ROLES)
         if status.failover is not None:
             # A change of the writer waits only briefly for a proxy, and not at all for a silent one.

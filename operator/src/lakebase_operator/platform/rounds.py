@@ -15,8 +15,9 @@ from typing import Self
 from lakebase_operator.api.cluster import ClusterSpec, Declared
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan import pace
-from lakebase_operator.plan.branch_model import BranchStep, FlushLayers, UpgradeJob
+from lakebase_operator.plan.branch_model import BranchStep, FlushLayers
 from lakebase_operator.plan.client_model import ProxyStep, SetRoute
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import (
     Applied,
     DeclareDatabase,
@@ -29,7 +30,6 @@ from lakebase_operator.plan.model import (
     Step,
     WriteStatus,
 )
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.operations.failover.step_types import Demote
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap
 from lakebase_operator.plan.operations.restore.step_types import SaveRestores
@@ -46,7 +46,7 @@ Planner = Callable[[Declared, Observed], Plan]
 # Steps that wait for object storage, a few for each page server at most. They must neither delay nor crowd out a failover.
 _Slow = ChangeShardMap | BranchStep | FlushLayers
 # Steps that no round waits for. The successor of a demoted primary is elected while the old primary's processes exit.
-_Unawaited = _Slow | Demote | DeclareRoles | ProxyStep | BackupJob | LookupJob | ProofJob | UpgradeJob | RemoveJob
+_Unawaited = _Slow | Demote | DeclareRoles | ProxyStep | RunJob | RemoveJob
 
 # The pause between rounds or glances. A wake-up, such as a process exit or a request, cuts it short.
 ROUND_SECONDS = 0.15

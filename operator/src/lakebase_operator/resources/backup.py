@@ -41,11 +41,6 @@ def list_arguments(backup: Backup, cluster: str) -> list[str]:
     return ["backup", "list", f"--from={backup.to.url}", f"--of={cluster}"]
 
 
-def listed_pattern(number: int) -> str:
-    """Returns a regular expression, for Python and for grep, that finds a backup's line in that list."""
-    return f"^ *{number} "
-
-
 def verification_arguments(
     backup: Backup, spec: ClusterSpec, cluster: str, part: tuple[int, int], sql_file: str
 ) -> list[str]:

@@ -17,8 +17,6 @@ from lakebase_operator.resources.shard_map import ShardMap
 from lakebase_operator.resources.site import Port, Role, Site
 
 CONFIG_FILE = "lakehouse.json"
-PROGRAM = ("-m", "lakebase_lakehouse", "--config")
-"""The arguments of Python, before the path of that file."""
 
 _REPLICA_SETTINGS = {
     # Replay waits for the mirror's short transactions, so the primary never has to keep a dead row for them. The limit keeps

@@ -19,19 +19,6 @@ _BARE = re.compile(r"[A-Za-z0-9_-]+")
 _PLAIN = re.compile(r"[ !#-\[\]-~]*")
 """A text that needs no escapes: printable ASCII without quotation marks and backslashes."""
 
-STOP_SECONDS: Mapping[Role, int] = {
-    Role.COMPUTE: 75,
-    Role.PAGE_SERVER: 20,
-    Role.SAFEKEEPER: 20,
-    Role.POOLER: 30,
-    Role.PROXY: 30,
-    Role.LAKEHOUSE: 5,
-    Role.LAKE_REPLICA: 20,
-}
-"""Seconds from the request to stop until a member is killed. An agent gives PostgreSQL a minute for its shutdown checkpoint;
-safekeepers and page servers stop within moments. Poolers and proxies wait for their clients.
-"""
-
 RENDERED_MAX = 1024
 """Every plan renders the files of all members, so the parts that seldom change are cached, for this many members."""
 
@@ -63,7 +50,7 @@ class Manifest:
     branch: str = ""
     """For a member of a Branch: the UUID that its certificate is confined to. Empty: the whole lakebase."""
     reads_backup: bool = False
-    """The page server needs the keys to the backup of `spec.bootstrap.restore`. `revision` changes with this, and with them."""
+    """The member needs the keys to the `backup_store` of its role. `revision` changes with this, and with them."""
     kms_key: str | None = None
     """For a member that writes to object storage: `spec.objectStorage.kmsKey`. `revision` changes with it."""
     more_disk_bytes: int = 0

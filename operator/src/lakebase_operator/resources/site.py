@@ -9,7 +9,7 @@ from lakebase_operator.addresses import ANY_ADDRESS, join_address
 
 
 class Role(StrEnum):
-    """The kind of a member."""
+    """The kind of a member. Each has its record in `roles.py`, which quick commands do not load."""
 
     SAFEKEEPER = "safekeeper"
     PAGE_SERVER = "pageserver"
@@ -20,13 +20,6 @@ class Role(StrEnum):
     LAKEHOUSE = "lakehouse"
     LAKE_REPLICA = "lake-replica"
 
-    @property
-    def in_engine(self) -> str:
-        """The role in a member's certificate; for a member that runs `lakebase`, also its command. A client has no rights."""
-        if self is Role.LAKE_REPLICA:
-            return Role.COMPUTE.value
-        return self.value if self in ENGINE_ROLES else "client"
-
 
 ENGINE_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER, Role.COMPUTE)
 """The members that run `lakebase`, and that the status grants."""
@@ -34,6 +27,8 @@ PROXY_ROLES = (Role.POOLER, Role.PROXY)
 """The members that run `lakebase-operator door`. They have no state, no volume and no custom resource."""
 LAKE_ROLES = (Role.LAKEHOUSE, Role.LAKE_REPLICA)
 """The mirror and its replica. They have no state and no custom resource either."""
+JOBS = ("import", "backup", "proof", "upgrade")
+"""The names of the jobs. The platforms look for these, and run one job of each name at a time."""
 
 
 class Port(StrEnum):
@@ -47,17 +42,6 @@ class Port(StrEnum):
     METRICS = "metrics"
     READ_ONLY = "read-only"
     """A proxy's port for the clients of the read-only endpoints."""
-
-
-PORTS_OF: Mapping[Role, tuple[Port, ...]] = {
-    Role.SAFEKEEPER: (Port.APPEND, Port.REPLICATION, Port.ADMIN, Port.METRICS),
-    Role.PAGE_SERVER: (Port.PAGES, Port.ADMIN, Port.METRICS),
-    Role.COMPUTE: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
-    Role.POOLER: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
-    Role.PROXY: (Port.POSTGRES, Port.READ_ONLY, Port.ADMIN, Port.METRICS),
-    Role.LAKEHOUSE: (Port.ADMIN, Port.METRICS),
-    Role.LAKE_REPLICA: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
-}
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.export_pod import DIRECTORY, export_pod, new_claim
 from lakebase_operator.resources.kubernetes.meta import Object, owner_key
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.site import Role
 
 _START_SECONDS = 300.0

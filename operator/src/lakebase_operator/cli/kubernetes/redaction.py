@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import cast
 from urllib.parse import quote
 
-from lakebase_operator.resources.kubernetes.backup_pods import ANNOTATION_SQL
+from lakebase_operator.resources.kubernetes.job_pod import ANNOTATION_SQL
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.postgres_metrics import METRICS_FILE, without_postgres_log
 

@@ -8,25 +8,21 @@ from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
 from lakebase_operator.api.manifest import ManifestError, read_cluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus, ComputeGrant, ShardGrant
 from lakebase_operator.cli.kubernetes.yaml_output import as_yaml
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import EnsureMember, Observed, Plan, StoreAnswer, Stored
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, ProofJob
 from lakebase_operator.plan.operations.reshard.phases import even_ranges
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.user_messages import CommandFailed
-from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, verification_pod
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
 from lakebase_operator.resources.kubernetes.import_pod import import_pod
+from lakebase_operator.resources.kubernetes.job_pod import job_pod
 from lakebase_operator.resources.kubernetes.member import companions, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.kubernetes.pod import (
-    CLAIM_ROLES,
-    OPERATOR_IMAGE,
-    Defaults,
-    pod,
-    template,
-    volume_claim,
-)
+from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, pod, template, volume_claim
 from lakebase_operator.resources.kubernetes.proxies import shared_by
 from lakebase_operator.resources.kubernetes.site import PodSite
+from lakebase_operator.resources.kubernetes.templates import OPERATOR_IMAGE, Defaults
 from lakebase_operator.resources.lakehouse import lake_replica, mirror
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pooler_config import pooler, proxy
@@ -74,9 +70,10 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
     if spec.bootstrap.import_ is None and status.identity is not None:
         found.append(import_pod(cluster, owner, status.identity, spec.page_servers.first_shards, "first", defaults))
     if spec.backup is not None and status.identity is not None:
-        found.append(backup_pod(spec, owner, spec.backup, status.identity.cluster, "first", defaults))
+        jobs: list[RunJob] = [BackupJob(spec.backup, status.identity.cluster, "first")]
         if spec.backup.prove is not VerificationInterval.NEVER:
-            found.append(verification_pod(spec, owner, spec.backup, status.identity.cluster, "first", (1, 1), defaults))
+            jobs.append(ProofJob(spec.backup, status.identity.cluster, "first", (1, 1)))
+        found += [job_pod(cluster, owner, job.describe, defaults) for job in jobs]
     for step in _plan(cluster, Stored(status, "1")).steps:
         if isinstance(step, EnsureMember):
             found += _member(cluster, owner, step.manifest, defaults)

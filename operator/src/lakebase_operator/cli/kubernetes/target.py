@@ -44,9 +44,9 @@ from lakebase_operator.platform.scram_verifiers import read_password
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.backup import list_arguments
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
-from lakebase_operator.resources.kubernetes.pod import MIRROR
 from lakebase_operator.resources.kubernetes.site import CONFIGURATION, DATA, PORTS, POSTGRES_BIN, PodSite
 from lakebase_operator.resources.lakehouse import CONFIG_FILE
+from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Port, Role
 
 _METRICS_SECONDS = 15.0
@@ -284,7 +284,10 @@ class KubernetesTarget(Target):
 
     def call_mirror(self, method: str, path: str, seconds: float | None) -> str:
         mirror = inside(self.namespace, naming.lakehouse(self.name), Role.LAKEHOUSE)
-        return read([*mirror, *MIRROR, f"{CONFIGURATION}/{CONFIG_FILE}", method, path], seconds)
+        return read(
+            [*mirror, *ROLES[Role.LAKEHOUSE].program, "--config", f"{CONFIGURATION}/{CONFIG_FILE}", method, path],
+            seconds,
+        )
 
     def kill_compute(self, name: str) -> None:
         """Deletes its pod by force: the first process of a container ignores a SIGKILL from within."""

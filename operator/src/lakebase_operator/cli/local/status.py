@@ -18,6 +18,7 @@ from lakebase_operator.platform.local.running import is_stopped
 from lakebase_operator.platform.local.state_files import present_status, read_status
 from lakebase_operator.platform.local.stopped import stopped
 from lakebase_operator.platform.local.supervisor import running_supervisor
+from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Port, Role
 from lakebase_operator.summary.overview import Row, summarize
 from lakebase_operator.summary.situation import Measured
@@ -25,7 +26,6 @@ from lakebase_operator.view_model import from_observed
 
 _ROW_CHARACTERS = 1000
 _PASSING = (StatusUnreadable, ValueError, OSError)
-_SERVICE_PORTS = {Role.SAFEKEEPER: Port.APPEND, Role.PAGE_SERVER: Port.PAGES, Role.LAKEHOUSE: Port.METRICS}
 
 
 def status(directory: Directory, *, as_json: bool, watch: bool, verbose: bool) -> int:
@@ -91,6 +91,10 @@ def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbo
 def _ports(observed: Observed) -> dict[str, int]:
     """Returns the main service port of each member."""
     return {
-        name: observed.site.place(name, member.role).ports[_SERVICE_PORTS.get(member.role, Port.POSTGRES)]
+        name: observed.site.place(name, member.role).ports[_main_port(member.role)]
         for name, member in observed.members.items()
     }
+
+
+def _main_port(role: Role) -> Port:
+    return next(port for port in ROLES[role].ports if port is not Port.ADMIN)

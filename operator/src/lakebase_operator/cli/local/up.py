@@ -50,18 +50,19 @@ from lakebase_operator.platform.local.interrupts import held, unwrapped
 from lakebase_operator.platform.local.job import Job
 from lakebase_operator.platform.local.lakehouse import check_copied_lakehouse, check_lakehouse
 from lakebase_operator.platform.local.manifests import Wish, read_wish
+from lakebase_operator.platform.local.member_program import with_program
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.operator_version import check_operator_version, operator_revision
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pgbouncer_for, pooler_port
 from lakebase_operator.platform.local.preflight import check_free_space, check_initdb, check_path, claim_setup
-from lakebase_operator.platform.local.python_members import IN_PYTHON
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.running import is_stopped, left_behind
 from lakebase_operator.platform.local.state_files import present_status, read_manifest, read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.password_check import is_serving
+from lakebase_operator.resources.roles import ENGINE, ROLES
 from lakebase_operator.ui.routes_and_headers import PATH
 
 _UI_OPTION = "--ui"
@@ -338,10 +339,10 @@ def _use_engine(directory: Directory, engine: Engine) -> None:
     files = directory.supervisor
     for name, member in files.wanted_members().items():
         note = MemberNote.read(directory.member(name))
-        if note is not None and note.role in IN_PYTHON:
-            files.want(IN_PYTHON[note.role](directory, member))
+        if note is not None and ROLES[note.role].program[0] != ENGINE:
+            files.want(with_program(directory, member, note.role, engine.lakebase, member.command[-1]))
         elif name not in (OPERATOR, LOCAL_PROXY):
-            # `Applier._ensure` puts the command together.
+            # `with_program` puts the command together.
             *wrapper, _, role, option, file = member.command
             files.want(replace(member, command=[*wrapper, engine.lakebase, role, option, file]))
 

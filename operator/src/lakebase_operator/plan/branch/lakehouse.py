@@ -60,10 +60,7 @@ def is_verifying(draft: Draft) -> bool:
 
 
 def _report(draft: Draft) -> MirrorReport | None:
-    """The last report of the running process, unless it is old."""
-    last, member = draft.observed.lakehouse, draft.observed.members.get(naming.lakehouse(draft.name))
-    is_current = member is not None and member.running and last.age_ms <= member.running_ms
-    return last.report if is_current and last.silent_ms < _SILENT_MS_MAX else None
+    return draft.report_of(naming.lakehouse(draft.name), MirrorReport, _SILENT_MS_MAX)
 
 
 def _conditions(draft: Draft, _log: Log) -> list[Condition]:

@@ -4,7 +4,7 @@ from lakebase_operator import naming
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import ObservedSigner, RenewAuthority
-from lakebase_operator.resources.site import LAKE_ROLES
+from lakebase_operator.resources.roles import ROLES
 
 _DAY_MS = 86_400_000
 LATE_MS = 14 * _DAY_MS
@@ -18,7 +18,9 @@ def renew_authority(draft: Draft, _log: Log) -> None:
     due_ms = draft.observed.certificates.authority
     if due_ms is not None and draft.observed.now_ms >= due_ms:
         # A lakehouse whose image is missing must not let the whole lakebase's authority expire.
-        running = (it for it in draft.observed.members.values() if not (it.role in LAKE_ROLES and it.start_problem))
+        running = (
+            it for it in draft.observed.members.values() if not (ROLES[it.role].is_optional and it.start_problem)
+        )
         members = sorted((member.name, member.role) for member in running if member.running)
         draft.do(RenewAuthority(due_ms, tuple(members)))
 

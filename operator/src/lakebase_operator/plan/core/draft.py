@@ -21,6 +21,7 @@ MESSAGE_CHARACTERS = 300
 REASON_CHARACTERS = 600
 """The longer limit for errors that end with advice on what to do, as PostgreSQL's do."""
 
+_Report = TypeVar("_Report")
 _Step = TypeVar("_Step", bound=Step)
 _Fields = ParamSpec("_Fields")
 
@@ -132,6 +133,13 @@ class Draft:
     def page_server(self, name: str) -> LastReport[PageServerReport]:
         """A page server's last report, which is empty if it was never asked."""
         return self.observed.page_servers.get(name) or LastReport()
+
+    def report_of(self, name: str, kind: type[_Report], silent_ms_max: int) -> _Report | None:
+        """The last of `Observed.reports` from a member's running process; None if that has been silent for this long."""
+        last, member = self.observed.reports.get(name), self.observed.members.get(name)
+        if last is None or member is None or not member.running or last.age_ms > member.running_ms:
+            return None
+        return last.report if isinstance(last.report, kind) and last.silent_ms < silent_ms_max else None
 
     def owner_of(self, grant: ShardGrant) -> LastReport[PageServerReport]:
         """A shard's last report; empty if it is of an earlier generation, as from a deleted pod that still answers."""

@@ -12,7 +12,8 @@ from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.plan.branch_model import DatabaseReply, StartKind, UpgradeJob
+from lakebase_operator.plan.branch_model import DatabaseReply, StartKind
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import (
     Answer,
     DeclareDatabase,
@@ -28,7 +29,6 @@ from lakebase_operator.plan.model import (
     StopMember,
     WriteStatus,
 )
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import CallRefused, StatusUnreadable, VersionConflict
 from lakebase_operator.platform.bootstrap_database import Declaration, admit, declare
@@ -106,12 +106,8 @@ class Applier:
                 await self._put_budget(found, cluster)
             case ImportJob():
                 await self._parts.jobs.start(cluster, step)
-            case BackupJob() | LookupJob():
-                await self._parts.jobs.back_up(cluster, step)
-            case ProofJob():
-                await self._parts.jobs.verify(cluster, step)
-            case UpgradeJob():
-                await self._parts.jobs.upgrade(cluster, step)
+            case RunJob():
+                await self._parts.jobs.run(cluster, step)
             case RemoveJob(name):
                 await self._parts.jobs.remove(name)
             case DeclareDatabase():
@@ -141,7 +137,7 @@ class Applier:
         everybody = dict((*members, *members_of_branches(self._objects, self._owner)))
         self._parts.newest.keep_only(everybody)
         for name, role in everybody.items():
-            await self._parts.newest.of(name, role).status()
+            await self._parts.newest.check(name, role)
         await self._parts.authority.renew(due_ms, self._parts.branch)
 
     # --- Members -------------------------------------------------------------------------------------------------------

@@ -21,8 +21,9 @@ from lakebase_operator.platform.kubernetes.watch_cache import annotations, metad
 from lakebase_operator.resources.kubernetes.member import KIND_OF, companions, configuration
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.overlay import sets_memory
-from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, Template, certificate, pod, template, volume_claim
+from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, certificate, pod, template, volume_claim
 from lakebase_operator.resources.kubernetes.quota import has_room_without
+from lakebase_operator.resources.kubernetes.templates import Template
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Role
 

@@ -35,6 +35,7 @@ from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import hosts
 from lakebase_operator.resources.member_manifest import Manifest, digest
+from lakebase_operator.resources.roles import ROLES
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -246,7 +247,7 @@ class Authority:
         """Issues a member's certificate, and returns its Secret."""
         where = self._owner.namespace, self._cluster_domain
         reached_by = [host for service in services for host in hosts(service, *where)]
-        renew_after = await self._issue(manifest.role.in_engine, manifest.name, reached_by, manifest.branch)
+        renew_after = await self._issue(ROLES[manifest.role].certificate, manifest.name, reached_by, manifest.branch)
         issued, key = (self._directory / f"{manifest.name}.{end}" for end in ("pem", "key"))
         files = {"tls.crt": issued.read_text(), "tls.key": key.read_text(), "ca.crt": self._content["ca.crt"]}
         # Branches come and go, and the directory is in memory.

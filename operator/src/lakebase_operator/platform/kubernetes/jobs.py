@@ -1,34 +1,25 @@
-"""Runs a lakebase's import, backups, verifications and upgrades, each as a pod. The job for deletion is in `removal.py`."""
+"""Runs a lakebase's import and its other jobs, each as a pod. The job for deletion is in `removal.py`."""
 
 from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.plan.branch_model import UpgradeJob
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pod_status import container_of, process_of
 from lakebase_operator.platform.kubernetes.removal import Removal
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, conditions, labels, metadata, status_of
 from lakebase_operator.platform.programs import DENIED
-from lakebase_operator.resources.backup import BACKUP_JOB, VERIFICATION_JOB
-from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, lookup_pod, verification_pod
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT, import_pod, reader
+from lakebase_operator.resources.kubernetes.job_pod import job_pod
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
-from lakebase_operator.resources.kubernetes.pod import Defaults
-from lakebase_operator.resources.kubernetes.upgrade_pod import upgrade_pod
-from lakebase_operator.resources.upgrade import UPGRADE_JOB
+from lakebase_operator.resources.kubernetes.templates import Defaults
+from lakebase_operator.resources.site import JOBS
 
 _MESSAGE_CHARACTERS = 500
-_POD_NAMES = {
-    IMPORT: naming.import_job,
-    BACKUP_JOB: naming.backup_job,
-    VERIFICATION_JOB: naming.verification_job,
-    UPGRADE_JOB: naming.upgrade_job,
-}
 _ERROR = "lakebase: "
 """The engine's last line begins with this when it has failed."""
 
@@ -44,7 +35,7 @@ class Jobs:
 
     def seen(self) -> dict[str, ObservedJob]:
         """Returns the state of each job."""
-        jobs = (job_of(pod, self._api.now()) for pod in map(self._pod, _POD_NAMES) if pod is not None)
+        jobs = (job_of(pod, self._api.now()) for pod in map(self._pod, JOBS) if pod is not None)
         return {job.name: job for job in jobs if job is not None}
 
     async def start(self, cluster: Declared, step: ImportJob) -> None:
@@ -63,26 +54,9 @@ class Jobs:
         await self.remove(IMPORT)
         await self._writer.create(document)
 
-    async def back_up(self, cluster: Declared, step: BackupJob | LookupJob) -> None:
-        """Starts a backup or a lookup, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
-        common = (cluster.spec, self._owner, step.backup, step.cluster, step.key, self._defaults)
-        made = (
-            lookup_pod(*common, step.number)
-            if isinstance(step, LookupJob)
-            else backup_pod(*common, step.keep_hours, step.committed)
-        )
-        await self._writer.create(made)
-
-    async def verify(self, cluster: Declared, step: ProofJob) -> None:
-        """Starts a verification, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
-        made = verification_pod(
-            cluster.spec, self._owner, step.backup, step.cluster, step.key, step.part, self._defaults, step.majors
-        )
-        await self._writer.create(made)
-
-    async def upgrade(self, cluster: Declared, step: UpgradeJob) -> None:
-        """Starts the job of an upgrade, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
-        await self._writer.create(upgrade_pod(cluster.spec, self._owner, step.asked, self._defaults))
+    async def run(self, cluster: Declared, step: RunJob) -> None:
+        """Starts any other job, unless its pod exists. Raises: ApiFailed, CallRefused."""
+        await self._writer.create(job_pod(cluster, self._owner, step.describe, self._defaults))
 
     async def remove(self, job: str) -> None:
         """Removes a job's pod, if there is one. Raises: ApiFailed."""
@@ -96,7 +70,7 @@ class Jobs:
 
     def _pod(self, job: str) -> Object | None:
         """Returns a job's pod. A user's pod of that name may have the lakebase's label, but has not this role."""
-        pod = own(self._objects, self._owner, "Pod", _POD_NAMES[job](self._owner.name))
+        pod = own(self._objects, self._owner, "Pod", naming.single(self._owner.name, job))
         return pod if pod is not None and labels(pod).get(naming.LABEL_ROLE) == job else None
 
 

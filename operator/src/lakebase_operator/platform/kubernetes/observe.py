@@ -42,13 +42,12 @@ from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.stored_description import read_description
-from lakebase_operator.resources.kubernetes.member import KIND_OF, REACHED_BY_NAME, safekeeper_budget
+from lakebase_operator.resources.kubernetes.member import KIND_OF, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.overlay import compute_container
 from lakebase_operator.resources.kubernetes.pod import (
     CLAIM_ROLES,
-    Template,
     asks_for_too_much,
     disk_bytes,
     is_smaller,
@@ -57,6 +56,8 @@ from lakebase_operator.resources.kubernetes.pod import (
 )
 from lakebase_operator.resources.kubernetes.proxies import shared_by
 from lakebase_operator.resources.kubernetes.site import PORTS, PodSite
+from lakebase_operator.resources.kubernetes.templates import Template
+from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Port, Role
 
 _STORE_SECONDS = 2.0
@@ -222,8 +223,8 @@ class Observer:
         """Returns the digest of a member's files; empty if any related object needs repair, so that all are applied again."""
         namespace, beside = self._owner.namespace, [("ConfigMap", name)]
         if role in KIND_OF:
-            beside += [(KIND_OF[role], name), ("Service", name)]
-        if role in REACHED_BY_NAME:
+            beside.append((KIND_OF[role], name))
+        if ROLES[role].has_service:
             beside.append(("Service", name))
         if not self._owner.host:
             beside.append(("Secret", naming.authority(self._owner.name)))

@@ -20,8 +20,8 @@ from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.kubernetes.endpoints import leading_to
 from lakebase_operator.resources.kubernetes.meta import Owner
-from lakebase_operator.resources.kubernetes.pod import Template
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
+from lakebase_operator.resources.kubernetes.templates import Template
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Port, Role
 

@@ -20,9 +20,11 @@ from lakebase_operator.platform.kubernetes.watch_cache import (
 from lakebase_operator.resources.kubernetes.endpoints import Target
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.postgres_metrics import without_postgres_log
-from lakebase_operator.resources.site import LAKE_ROLES, PROXY_ROLES, Role
+from lakebase_operator.resources.roles import ROLES
+from lakebase_operator.resources.site import ENGINE_ROLES, Role
 
-_STATELESS = (*PROXY_ROLES, *LAKE_ROLES)
+_STATELESS = tuple(role for role in Role if role not in ENGINE_ROLES)
+_CONTAINERS: Mapping[str, str] = {role: record.container for role, record in ROLES.items()}
 QUICK_SECONDS = 5.0
 """A process that exits sooner than this counts towards a crash loop."""
 _ABANDONED_SECONDS = 10.0
@@ -122,8 +124,8 @@ def container_of(pod: Object) -> Object:
     Sidecars, added by the manifest or a webhook, are ignored: their exits prove nothing.
     """
     containers = cast("list[Object]", status_of(pod).get("containerStatuses") or [])
-    role = labels(pod).get(naming.LABEL_ROLE)
-    ours = Role.COMPUTE if role == Role.LAKE_REPLICA else role
+    role = labels(pod).get(naming.LABEL_ROLE, "")
+    ours = _CONTAINERS.get(role) or role
     return next((container for container in containers if container["name"] == ours), Object())
 
 

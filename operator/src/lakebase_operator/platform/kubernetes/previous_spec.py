@@ -12,7 +12,8 @@ from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.custom_resources import read_branch, read_manifest, read_status
 from lakebase_operator.resources.kubernetes.meta import Object
-from lakebase_operator.resources.kubernetes.pod import Defaults, Template, template
+from lakebase_operator.resources.kubernetes.pod import template
+from lakebase_operator.resources.kubernetes.templates import Defaults, Template
 from lakebase_operator.resources.site import Role
 
 

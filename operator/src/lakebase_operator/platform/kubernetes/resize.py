@@ -24,7 +24,8 @@ from lakebase_operator.platform.kubernetes.pod_status import container_of, proce
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, conditions, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.overlay import compute_container
-from lakebase_operator.resources.kubernetes.pod import Template, resources
+from lakebase_operator.resources.kubernetes.pod import resources
+from lakebase_operator.resources.kubernetes.templates import Template
 from lakebase_operator.resources.memory_settings import BUFFERS_SHARE_MAX
 from lakebase_operator.resources.site import Role
 

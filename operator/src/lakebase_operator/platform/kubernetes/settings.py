@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lakebase_operator.addresses import IpFamily, family_of
-from lakebase_operator.resources.kubernetes.pod import LAKEHOUSE_IMAGE, OPERATOR_IMAGE, USER, Defaults
+from lakebase_operator.resources.kubernetes.templates import LAKEHOUSE_IMAGE, OPERATOR_IMAGE, USER, Defaults
 
 _METRICS_PORT = "8080"
 

@@ -13,7 +13,8 @@ from pathlib import Path
 
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.proxy import Target
-from lakebase_operator.plan.branch_model import DatabaseReply, UpgradeJob
+from lakebase_operator.plan.branch_model import DatabaseReply
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import (
     Answer,
     DeclareDatabase,
@@ -30,7 +31,6 @@ from lakebase_operator.plan.model import (
     StopMember,
     WriteStatus,
 )
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.calls import call, outcome_of
@@ -41,25 +41,16 @@ from lakebase_operator.platform.local.directory import READ_WRITE, MemberNote
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.jobs import Jobs
+from lakebase_operator.platform.local.member_program import with_program
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
-from lakebase_operator.platform.local.python_members import IN_PYTHON
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.state_files import write_status
 from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
-from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.postgres_metrics import METRICS_FILE
+from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Port, Role
-
-# At a shutdown, each role stops before the roles that it depends on.
-_STOP_ORDER = {
-    Role.POOLER: 0,
-    Role.LAKEHOUSE: 0,
-    Role.COMPUTE: 10,
-    Role.LAKE_REPLICA: 10,
-    Role.PAGE_SERVER: 20,
-    Role.SAFEKEEPER: 30,
-}
 
 
 class Applier:
@@ -85,7 +76,7 @@ class Applier:
                 await asyncio.to_thread(self._directory.supervisor.unwant, name)
             case RemoveMember(name, volume):
                 await asyncio.to_thread(self._remove, name, volume)
-            case ImportJob() | BackupJob() | LookupJob() | ProofJob() | UpgradeJob():
+            case ImportJob() | RunJob():
                 self._jobs.start(cluster, step)
             case RemoveJob(name):
                 await self._jobs.remove(name)
@@ -106,41 +97,35 @@ class Applier:
 
     async def _ensure(self, cluster: Declared, step: EnsureMember) -> None:
         manifest = step.manifest
-        name, role = manifest.name, manifest.role
+        name, role, record = manifest.name, manifest.role, ROLES[manifest.role]
         supervisor = self._directory.supervisor
         state = None if step.restarts else supervisor.state(name)
         if state is not None and state.is_live and state.revision != manifest.revision:
             return
         directory = self._directory.member(name)
         make_way(directory, for_others=self._postgres_group(role) is not None)
-        await self._site.authority.ensure(manifest.cluster, role.in_engine, name, manifest.branch)
+        await self._site.authority.ensure(manifest.cluster, record.certificate, name, manifest.branch)
         await asyncio.to_thread(self._put_files, directory, manifest)
         incarnation = _incarnation(step, supervisor.wanted_member(name), supervisor.state(name))
-        program = [
-            self._site.settings.engine.lakebase,
-            role.in_engine,
-            "--config",
-            os.fspath(directory / _main_file(manifest)),
-        ]
         member = WantedMember(
             name=name,
-            command=[*self._directory.where(name).wrapper, *program],
+            command=[],
             directory=os.fspath(directory),
             log=os.fspath(self._directory.log(name)),
             incarnation=incarnation,
             revision=manifest.revision,
             restart=step.keeps_running,
             requires=os.fspath(self._directory.volume(name) / "identity"),
-            stop_order=_STOP_ORDER[role],
-            stop_timeout_seconds=STOP_SECONDS[role],
+            stop_order=record.stop_order,
+            stop_timeout_seconds=record.stop_seconds,
             listener=os.fspath(self._directory.listener),
             confinement=self._site.confinement(name, role),
             environment=manifest.variables | member_variables(cluster.spec, manifest) | self._site.variables(role),
             has_backup_keys=manifest.reads_backup,
+            has_lakehouse_keys=record.has_lakehouse_keys,
         )
-        await asyncio.to_thread(
-            supervisor.want, IN_PYTHON[role](self._directory, member) if role in IN_PYTHON else member
-        )
+        engine, config = self._site.settings.engine.lakebase, os.fspath(directory / _main_file(manifest))
+        await asyncio.to_thread(supervisor.want, with_program(self._directory, member, role, engine, config))
         # The volume comes last, because it lets the member start: a new, empty one must not be used with the old configuration.
         await asyncio.to_thread(self._make_volume, name, role)
 
@@ -159,7 +144,7 @@ class Applier:
     def _postgres_group(self, role: Role) -> int | None:
         """Returns the group ID of PostgreSQL's user, if a member of this role runs PostgreSQL or PgBouncer as another user."""
         user = self._site.settings.engine.postgres_user
-        return pwd.getpwnam(user).pw_gid if user and role in (Role.COMPUTE, Role.LAKE_REPLICA, Role.POOLER) else None
+        return pwd.getpwnam(user).pw_gid if user and Port.POSTGRES in ROLES[role].ports else None
 
     def _make_volume(self, name: str, role: Role) -> None:
         """Creates an empty volume if the member has none. The identity file is written last, and marks the volume complete."""

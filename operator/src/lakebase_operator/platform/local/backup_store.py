@@ -12,6 +12,7 @@ from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.resources.backup import KEYS_PREFIX
 from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.roles import ROLES
 
 STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")
 """The environment variables with the settings and credentials of object storage begin like this."""
@@ -61,11 +62,13 @@ def backup_directories(spec: ClusterSpec) -> list[Path]:
     return [path for url in urls if url and (path := _path(url))]
 
 
-def job_environment(storage: ObjectStorage, own_kms_key: str | None = None) -> dict[str, str]:
-    """Returns the environment of a job that uses this store for backups.
+def job_environment(storage: ObjectStorage | None, own_kms_key: str | None = None) -> dict[str, str]:
+    """Returns the environment of a job that uses this store for backups, or none.
 
     own_kms_key: that of the lakebase's own store, if the job writes there. Raises: ProgramFailed if keys are missing.
     """
+    if storage is None:
+        return {**os.environ, **kms_variables(own_kms_key)}
     own = _variables(storage)
     if own and not any(name.startswith(f"{KEYS_PREFIX}AWS_") for name in os.environ):
         raise ProgramFailed(
@@ -82,8 +85,8 @@ def job_environment(storage: ObjectStorage, own_kms_key: str | None = None) -> d
 
 def member_variables(spec: ClusterSpec, manifest: Manifest) -> dict[str, str]:
     """Returns the variables that a member needs beside the supervisor's. They are stored in a file, so none is a key."""
-    restore = spec.bootstrap.restore
-    return _variables(restore.storage) if manifest.reads_backup and restore is not None else {}
+    store = ROLES[manifest.role].backup_store(spec)
+    return _variables(store) if manifest.reads_backup and store is not None else {}
 
 
 def _variables(storage: ObjectStorage) -> dict[str, str]:

@@ -49,7 +49,7 @@ from lakebase_operator.platform.local.files import (
 from lakebase_operator.platform.local.git_ignore import keep_out_of_git
 from lakebase_operator.platform.local.members import MemberFiles
 from lakebase_operator.platform.local.status_file import Store
-from lakebase_operator.resources.site import PORTS_OF, Port, Role
+from lakebase_operator.resources.site import Port, Role
 
 if TYPE_CHECKING:
     from lakebase_operator.platform.local.local_proxy import TargetFiles
@@ -350,7 +350,10 @@ class Ports:
 
         Raises: NotReady where none is free.
         """
-        wanted = PORTS_OF[role]
+        # Imported late: `dsn` and the supervisor start faster without the manifest's models.
+        from lakebase_operator.resources.roles import ROLES
+
+        wanted = ROLES[role].ports
         chosen = self.choose([f"{name} {port.value}" for port in wanted])
         return dict(zip(wanted, chosen, strict=True))
 

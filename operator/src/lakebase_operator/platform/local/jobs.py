@@ -1,18 +1,15 @@
-"""The jobs of a lakebase on this machine: the import or the restore that creates it, backups, verifications, and upgrades."""
+"""The jobs of a lakebase on this machine: the import or the restore that creates it, and those of a `JobDescription`."""
 
 import logging
-import os
 import re
 import shutil
 from functools import partial
 from pathlib import Path
 
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB
-from lakebase_operator.plan.branch_model import UpgradeJob
+from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, StoreAnswer
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.certificates import OPERATOR
 from lakebase_operator.platform.local.directory import Directory, Settings
@@ -23,18 +20,12 @@ from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.programs import DENIED, ProgramFailed, run
 from lakebase_operator.platform.stored_description import read_description
 from lakebase_operator.resources.backup import (
-    BACKUP_JOB,
     VERIFICATION_JOB,
-    create_arguments,
-    create_variables,
-    list_arguments,
-    listed_pattern,
     restore_arguments,
-    verification_arguments,
 )
-from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.initdb import OPTIONS
-from lakebase_operator.resources.upgrade import UPGRADE_JOB, Conversion, upgrade_arguments
+from lakebase_operator.resources.job import Access, JobDescription, JobSite, Priority
+from lakebase_operator.resources.site import JOBS
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -43,13 +34,13 @@ BACKUP_RATE_MIB = 40
 _INITDB_SECONDS = 300
 # A large database is read, checked and uploaded.
 _JOB_SECONDS = 7 * 86_400
-# A verification shares the machine with the primary, but its members have time limits.
 _NICE = ("nice", "-n", "19")
 # Linux may share the processors among sessions first, and then `nice` counts only within one. Where a setting is missing or
 # forbidden, the command runs without it.
 _LOWEST = '{ echo 19 >/proc/self/autogroup; chrt --idle --pid 0 $$; } 2>/dev/null; exec "$@"'
 WHEN_IDLE = ("setpriv", "--pdeathsig=KILL", "setsid", "sh", "-c", _LOWEST, "sh", *_NICE)
 """Runs the command that follows with the processor time that the members leave, and ends it with its parent."""
+_PRIORITIES = {Priority.USUAL: (), Priority.LOW: _NICE, Priority.IDLE: WHEN_IDLE}
 
 
 class Jobs:
@@ -58,8 +49,9 @@ class Jobs:
     def __init__(self, directory: Directory, settings: Settings) -> None:
         self._directory = directory
         self._settings = settings
-        self._jobs = {name: Job(directory, name) for name in (IMPORT_JOB, BACKUP_JOB, VERIFICATION_JOB, UPGRADE_JOB)}
+        self._jobs = {name: Job(directory, name) for name in JOBS}
         self._import_job = self._jobs[IMPORT_JOB]
+        self._sql_file = self._jobs[VERIFICATION_JOB].scratch / "verify.sql"
 
     def seen(self) -> dict[str, ObservedJob]:
         """Returns the state of each job."""
@@ -69,24 +61,16 @@ class Jobs:
         """Whether an import has ended since the last call, so that object storage should be read again."""
         return self._import_job.changed()
 
-    def start(self, cluster: Declared, step: ImportJob | BackupJob | LookupJob | ProofJob | UpgradeJob) -> None:
+    def start(self, cluster: Declared, step: ImportJob | RunJob) -> None:
         """Starts a job, unless the step says to leave the present one alone."""
         seen = self.seen()
-        match step:
-            case ImportJob():
-                last = seen.get(IMPORT_JOB)
-                if last is None or last.key != step.key or last.state is JobState.FAILED:
-                    self._import_job.start(step.key, partial(self._import, cluster, step))
-            case BackupJob() | LookupJob():
-                if BACKUP_JOB not in seen:
-                    work = partial(self._back_up, step) if isinstance(step, BackupJob) else partial(self._look_up, step)
-                    self._jobs[BACKUP_JOB].start(step.key, work)
-            case ProofJob():
-                if VERIFICATION_JOB not in seen:
-                    self._jobs[VERIFICATION_JOB].start(step.key, partial(self._verify, cluster, step))
-            case UpgradeJob(asked):
-                if UPGRADE_JOB not in seen:
-                    self._jobs[UPGRADE_JOB].start(asked.branch, partial(self._upgrade, cluster, asked))
+        if isinstance(step, RunJob):
+            site = LocalSite(self._directory, self._settings)
+            asked = step.describe(cluster, JobSite(site, str(self._sql_file), BACKUP_RATE_MIB))
+            if asked.name not in seen:
+                self._jobs[asked.name].start(asked.key, partial(self._carry_out, cluster, asked))
+        elif (last := seen.get(IMPORT_JOB)) is None or last.key != step.key or last.state is JobState.FAILED:
+            self._import_job.start(step.key, partial(self._import, cluster, step))
 
     async def remove(self, name: str) -> None:
         """Ends a job, and forgets it."""
@@ -97,47 +81,33 @@ class Jobs:
         for job in self._jobs.values():
             await job.close()
 
-    async def _back_up(self, step: BackupJob) -> str:
-        job, settings = self._jobs[BACKUP_JOB], self._settings
-        await self._make_scratch(job)
-        arguments = create_arguments(
-            step.backup, settings.name, step.cluster, settings.object_storage_url, BACKUP_RATE_MIB
-        )
-        variables = create_variables(step.keep_hours, step.committed)
-        return await self._report_of(job, step.backup.to, WHEN_IDLE, arguments, **variables)
-
-    async def _look_up(self, step: LookupJob) -> str:
-        command = [self._settings.engine.lakebase, *list_arguments(step.backup, step.cluster)]
-        listed = await run(command, job_environment(step.backup.to))
-        if not re.search(listed_pattern(step.number), listed, re.MULTILINE):
-            raise ProgramFailed(f"backup {step.number} is not in {step.backup.to.url}")
-        return ""
-
-    async def _verify(self, cluster: Declared, step: ProofJob) -> str:
-        job, engine = self._jobs[VERIFICATION_JOB], self._settings.engine
-        await self._make_scratch(job)
-        sql_file = job.scratch / "verify.sql"
-        if step.backup.verify is not None:
-            write_durably(sql_file, step.backup.verify.sql)
-        arguments = verification_arguments(step.backup, cluster.spec, step.cluster, step.part, str(sql_file))
-        arguments += [f"--postgres-bin={found}" for major in step.majors if (found := engine.bin_dir(major))]
-        arguments.append(f"--vfs-library={engine.vfs_library}")
-        if engine.postgres_user:
-            arguments.append(f"--postgres-user={engine.postgres_user}")
-        return await self._report_of(job, step.backup.to, _NICE, arguments)
-
-    async def _upgrade(self, cluster: Declared, asked: Conversion) -> str:
-        job, settings = self._jobs[UPGRADE_JOB], self._settings
-        for major in asked.majors:
+    async def _carry_out(self, cluster: Declared, asked: JobDescription) -> str:
+        """Returns the job's report; empty if it has none. Raises: ProgramFailed, OSError."""
+        job, engine = self._jobs[asked.name], self._settings.engine
+        command = [*_PRIORITIES[asked.priority], engine.lakebase, *asked.arguments]
+        own_key = cluster.spec.object_storage.kms_key if asked.own_store is Access.WRITE else None
+        environment = {**job_environment(asked.backup_store, own_key), **(asked.variables or {})}
+        if asked.expects is not None:
+            if not re.search(asked.expects.pattern, await run(command, environment), re.MULTILINE):
+                raise ProgramFailed(asked.expects.problem)
+            return ""
+        for major in asked.converts_majors:
             self._programs_of(major)
         await self._make_scratch(job)
-        arguments = upgrade_arguments(asked, settings.name, LocalSite(self._directory, settings))
-        arguments += [f"--tls-dir={self._directory.authority}", f"--tls-name={OPERATOR}"]
-        environment = {**os.environ, **kms_variables(cluster.spec.object_storage.kms_key)}
-        _log.info(
-            "%s: %s", job.name, (await self._run_on(job, [settings.engine.lakebase, *arguments], environment)).strip()
-        )
-        return ""
+        if asked.sql:
+            write_durably(self._sql_file, asked.sql)
+        if asked.starts_majors:
+            command += [f"--postgres-bin={found}" for major in asked.starts_majors if (found := engine.bin_dir(major))]
+            command.append(f"--vfs-library={engine.vfs_library}")
+            command += [f"--postgres-user={engine.postgres_user}"] if engine.postgres_user else []
+        if asked.certificate_of:
+            command += [f"--tls-dir={self._directory.authority}", f"--tls-name={OPERATOR}"]
+        if not asked.has_report:
+            _log.info("%s: %s", job.name, (await self._run_on(job, command, environment)).strip())
+            return ""
+        report = job.scratch / "report.json"
+        await self._run_on(job, [*command, f"--report={report}"], environment)
+        return report.read_text(errors="replace")
 
     def _programs_of(self, major: int) -> str:
         """Returns the directory of a major's programs. Raises: ProgramFailed if this machine has none."""
@@ -149,14 +119,6 @@ class Jobs:
     async def _make_scratch(self, job: Job) -> None:
         await job.clear_scratch()
         make_way(job.scratch, for_others=bool(self._settings.engine.postgres_user))
-
-    async def _report_of(
-        self, job: Job, storage: ObjectStorage, priority: tuple[str, ...], arguments: list[str], **variables: str
-    ) -> str:
-        report = job.scratch / "report.json"
-        command = [*priority, self._settings.engine.lakebase, *arguments, f"--report={report}"]
-        await self._run_on(job, command, job_environment(storage) | variables)
-        return report.read_text(errors="replace")
 
     async def _run_on(self, job: Job, command: list[str], environment: dict[str, str]) -> str:
         """Runs a command of the engine, and returns its output. Raises: ProgramFailed with the engine's last line, the reason."""
@@ -203,7 +165,7 @@ class Jobs:
         files = ["--scratch", str(self._directory.jobs), "--progress-to", str(self._import_job.progress)]
         # Listed while `cluster.json` does not exist: afterwards, other directories are those of branches and restores.
         leftovers = self._leftovers(step)
-        environment = {**os.environ, **kms_variables(cluster.spec.object_storage.kms_key)}
+        environment = job_environment(None, cluster.spec.object_storage.kms_key)
         command = [lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files]
         said = await run(command, environment, _JOB_SECONDS, returns_errors=True)
         shutil.rmtree(self._import_job.scratch, ignore_errors=True)

@@ -1,16 +1,12 @@
-"""The mirror of a local lakebase: its process, and what `up` checks before it declares one."""
+"""The mirror of a local lakebase: its directory, and what `up` checks before it declares one."""
 
-import sys
-from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.platform.local.directory import Directory, is_copy
 from lakebase_operator.platform.local.engine import NotReady
-from lakebase_operator.platform.local.members import WantedMember
 from lakebase_operator.platform.local.state_files import read_manifest
-from lakebase_operator.resources.lakehouse import PROGRAM
 
 _LIBRARIES = ("pyiceberg", "pyarrow", "adbc_driver_postgresql", "obstore", "numpy")
 
@@ -45,9 +41,3 @@ def lake_directory(spec: ClusterSpec) -> Path | None:
     """Returns the directory of the lake, if it is on this machine."""
     url = spec.lakehouse.to.url if spec.lakehouse is not None else ""
     return Path(url.removeprefix("file://")).resolve() if url.startswith("file://") else None
-
-
-def as_mirror(directory: Directory, member: WantedMember) -> WantedMember:
-    """Returns a member with the command of this installation's mirror."""
-    command = [*directory.where(member.name).wrapper, sys.executable, *PROGRAM, member.command[-1]]
-    return replace(member, command=command, has_lakehouse_keys=True)

@@ -11,6 +11,7 @@ from pathlib import Path
 from lakebase_operator.platform.local.directory import OWN_NAMES, Directory, owner_of
 from lakebase_operator.platform.local.files import remove
 from lakebase_operator.platform.local.git_ignore import has_lines_of_user, is_all_ignored
+from lakebase_operator.resources.site import ENGINE_ROLES, JOBS, PROXY_ROLES, Role
 
 _DRAFT = re.compile(r"\..+\.[0-9]+\.new")
 """What a crash has left of `write_durably` or `publish`."""
@@ -56,7 +57,10 @@ def _is_own(entry: Path) -> bool:
 
 
 def _members(lakebase: str) -> str:
-    return rf"{re.escape(lakebase)}(-lake|-lakehouse|(-[a-z]+)*-[0-9]+)"
+    named_by_role = "|".join(
+        f"-{role}" for role in Role if role not in (*ENGINE_ROLES, *PROXY_ROLES, Role.LAKE_REPLICA)
+    )
+    return rf"{re.escape(lakebase)}(-lake|{named_by_role}|(-[a-z]+)*-[0-9]+)"
 
 
 def _own_names_below(directory: Directory) -> dict[Path, str]:
@@ -69,7 +73,7 @@ def _own_names_below(directory: Directory) -> dict[Path, str]:
         root / "branches": "|".join([r"\.new", r"\.removed", *branches]),
         root / "certificates": f"cluster|{certificate_files(settings.name)}",
         root / "endpoints": ENDPOINT_FILES,
-        root / "jobs": r"(import|backup|proof|upgrade)(\.json|\.progress)?",
+        root / "jobs": rf"({'|'.join(JOBS)})(\.json|\.progress)?",
         root / "logs": r"(supervisor|operator|forwarder)\.log(\.1)?",
         root / "members": member,
         root / "objects": cluster,

@@ -1,17 +1,14 @@
-"""The pooler of a local lakebase: its process, its port, and what `up` checks before it declares one."""
+"""The pooler of a local lakebase: its port, and what `up` checks before it declares one."""
 
 import os
-import sys
-from dataclasses import replace
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.installation import installed_pgbouncers
-from lakebase_operator.platform.local.members import WantedMember
 from lakebase_operator.platform.local.state_files import read_manifest
-from lakebase_operator.proxy.find_pgbouncer import VARIABLE, PgBouncerMissing, find_pgbouncer
+from lakebase_operator.proxy.find_pgbouncer import PgBouncerMissing, find_pgbouncer
 from lakebase_operator.resources.site import Port, Role
 
 
@@ -26,13 +23,6 @@ def pgbouncer_for(directory: Directory, declared: LakebaseCluster) -> str:
         return os.fspath(find_pgbouncer(installed_pgbouncers()))
     except PgBouncerMissing as error:
         raise NotReady(str(error)) from error
-
-
-def as_pooler(directory: Directory, member: WantedMember) -> WantedMember:
-    """Returns a member with the command of this installation's pooler, and the PgBouncer that the last `up` found."""
-    program = [sys.executable, "-m", "lakebase_operator", "door", "--config", member.command[-1]]
-    command = [*directory.where(member.name).wrapper, *program]
-    return replace(member, command=command, environment={VARIABLE: directory.settings().pgbouncer})
 
 
 def pooler_port(directory: Directory) -> int:

@@ -24,6 +24,7 @@ from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.proxy.sockets import libpq_host
+from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Place, Port, Role
 
 # Where builds of PostgreSQL keep the libraries of extensions, relative to the parent of their `bin`.
@@ -108,7 +109,7 @@ class LocalSite:
 
     def variables(self, role: Role) -> dict[str, str]:
         """Returns what a member's environment needs on this platform, and creates the directory that it names."""
-        if role not in (Role.COMPUTE, Role.LAKE_REPLICA):
+        if not ROLES[role].runs_postgres:
             return {}
         self.directory.checked_postgres.mkdir(mode=0o755, exist_ok=True)
         return {"LAKEBASE_CHECKED_POSTGRES": os.fspath(self.directory.checked_postgres)}

@@ -8,8 +8,9 @@ from lakebase_operator.api.status import Identity
 from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes, reader_certificate, shell
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
-from lakebase_operator.resources.kubernetes.pod import Defaults, claim_spec
+from lakebase_operator.resources.kubernetes.pod import claim_spec
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.site import Port
 
 EXPORT = "export"

@@ -24,8 +24,8 @@ from lakebase_operator.resources.kubernetes.job import (
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import merged
-from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PodSite
+from lakebase_operator.resources.kubernetes.templates import Defaults
 
 IMPORT = "import"
 _SOURCE = "/source"

@@ -10,7 +10,8 @@ from typing import cast
 from lakebase_operator.api.cluster import ClusterSpec, Resources
 from lakebase_operator.resources.kubernetes.meta import Object, new_object
 from lakebase_operator.resources.kubernetes.overlay import merged
-from lakebase_operator.resources.kubernetes.pod import CONTAINER_SECURITY, Defaults, certificate, pod_basics, resources
+from lakebase_operator.resources.kubernetes.pod import CONTAINER_SECURITY, certificate, pod_basics, resources
+from lakebase_operator.resources.kubernetes.templates import Defaults
 
 SCRATCH = "/scratch"
 SCRATCH_MOUNTS: tuple[Object, ...] = ({"name": "scratch", "mountPath": SCRATCH}, {"name": "tmp", "mountPath": "/tmp"})

@@ -10,7 +10,8 @@ from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata,
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.member_manifest import Manifest
-from lakebase_operator.resources.site import PORTS_OF, Role
+from lakebase_operator.resources.roles import ROLES
+from lakebase_operator.resources.site import Role
 
 KIND_OF: Mapping[Role, str] = {
     Role.SAFEKEEPER: "Safekeeper",
@@ -18,24 +19,21 @@ KIND_OF: Mapping[Role, str] = {
     Role.COMPUTE: "Compute",
 }
 """The kind of the custom resource for each role of the engine."""
-REACHED_BY_NAME = (Role.POOLER, Role.LAKE_REPLICA)
-"""The other members that have a Service. Poolers pass cancel requests to each other."""
 
 
 def companions(manifest: Manifest, owner: Owner) -> tuple[Object, ...]:
     """Returns the objects that must exist before the member's pod."""
-    if manifest.role in REACHED_BY_NAME:
-        return service(manifest, owner), configuration(manifest, owner)
-    if manifest.resource is None:
-        return (configuration(manifest, owner),)
-    return service(manifest, owner), resource(manifest, owner), configuration(manifest, owner)
+    found = [service(manifest, owner)] if ROLES[manifest.role].has_service else []
+    if manifest.resource is not None:
+        found.append(resource(manifest, owner))
+    return *found, configuration(manifest, owner)
 
 
 def service(manifest: Manifest, owner: Owner) -> Object:
     """Returns the member's Service: an address that outlives the pod, and leads to the pod even while it is not ready."""
     ports = [
         {"name": port.value, "port": PORTS[port], "targetPort": PORTS[port], "protocol": "TCP"}
-        for port in PORTS_OF[manifest.role]
+        for port in ROLES[manifest.role].ports
     ]
     selector = {**owner.labels, naming.LABEL_MEMBER: manifest.name}
     spec = {"selector": selector, "publishNotReadyAddresses": True, "ports": ports}

@@ -7,7 +7,8 @@ from lakebase_operator import naming
 from lakebase_operator.api.proxy import BRANCH_PORTS
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.site import PORTS
-from lakebase_operator.resources.site import PORTS_OF, Port, Role
+from lakebase_operator.resources.roles import ROLES
+from lakebase_operator.resources.site import Port, Role
 
 _NAMESPACE = "kubernetes.io/metadata.name"
 """The label that the API server puts on each namespace."""
@@ -42,7 +43,7 @@ def policies(owner: Owner, operator_namespace: str) -> list[Object]:
 
 def proxy_policy(owner: Owner, role: Role) -> Object:
     """Returns the policy that admits any client to the poolers, or to the proxy."""
-    ports = (port for port in (Port.POSTGRES, Port.READ_ONLY) if port in PORTS_OF[role])
+    ports = (port for port in (Port.POSTGRES, Port.READ_ONLY) if port in ROLES[role].ports)
     rules = [_ports(*ports)]
     if role is Role.PROXY and not owner.host:
         rules.append({"ports": [{"protocol": "TCP", "port": BRANCH_PORTS[0], "endPort": BRANCH_PORTS[-1]}]})

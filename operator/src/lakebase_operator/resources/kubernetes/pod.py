@@ -3,48 +3,35 @@
 import json
 from collections.abc import Mapping
 from copy import deepcopy
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from fractions import Fraction
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Volume
+from lakebase_operator.api.cluster import ClusterSpec, Volume
 from lakebase_operator.api.container import Resources
-from lakebase_operator.api.lakehouse import CATALOG_PREFIX, Lakehouse, LakeStorage
-from lakebase_operator.api.pooler import Pooler
-from lakebase_operator.api.quantities import format_size, parse_quantity, shortest
+from lakebase_operator.api.lakehouse import CATALOG_PREFIX
+from lakebase_operator.api.quantities import format_size, parse_quantity
 from lakebase_operator.api.survival import Apart, Survives
 from lakebase_operator.resources.compute import NO_HAND_OVER
 from lakebase_operator.resources.disk_budgets import SHARE_VARIABLE
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
-from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
-from lakebase_operator.resources.kubernetes.overlay import merged, overlaid, with_shortest_quantities
+from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
+from lakebase_operator.resources.kubernetes.overlay import merged, overlaid
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, CONFIGURATION, DATA, PORTS, POSTGRES_BIN
-from lakebase_operator.resources.lakehouse import PROGRAM
-from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest, digest
+from lakebase_operator.resources.kubernetes.templates import Defaults, Template
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.postgres_metrics import JSON_LOG
-from lakebase_operator.resources.site import LAKE_ROLES, PORTS_OF, PROXY_ROLES, Port, Role
-
-USER = 10001
-"""The user `lakebase` of the images. Any other user works, too, except root: PostgreSQL refuses root."""
+from lakebase_operator.resources.roles import ROLES, Disk
+from lakebase_operator.resources.site import PROXY_ROLES, Port, Role
 
 NODES: Mapping[str, str] = {"kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}
 """Labels of the nodes that the images are for."""
 ZONE = "topology.kubernetes.io/zone"
 _HOSTNAME = "kubernetes.io/hostname"
 
-OPERATOR_IMAGE = "lakebase/operator:dev"
-LAKEHOUSE_IMAGE = "lakebase/lakehouse:dev"
-"""The Helm chart's defaults."""
-MIRROR = ("python3", *PROGRAM)
-"""The mirror's command in its image, before the path of its file."""
-CLAIM_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER)
+CLAIM_ROLES = tuple(role for role, record in ROLES.items() if record.disk is Disk.CLAIM)
 """The members whose volumes outlive their pods."""
-
-_PROXY_RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory": "64Mi"}})
-"""Without requests, a proxy would be the first pod that a busy node starves or evicts."""
-_PROXY_VOLUME = Volume.model_validate({"size": "64Mi"})
-"""In memory: the sockets and generated files of a pooler or a proxy."""
 
 _SHARE = {"name": SHARE_VARIABLE, "valueFrom": {"resourceFieldRef": {"resource": "limits.ephemeral-storage"}}}
 """The container's limit on its node's disk, also one that a LimitRange has added. Without one, all that the node can allocate."""
@@ -65,7 +52,7 @@ done
 """
 """The preStop hook of a compute: a primary whose pod is deleted keeps running until another compute has taken over.
 
-The wait is bounded by the clock, even on a busy node, because the agent needs the rest of `STOP_SECONDS`. A primary without a
+The wait is bounded by the clock, even on a busy node, because the agent needs the rest of `stop_seconds`. A primary without a
 quorum answers no query, so the hook ends after the query's timeout.
 """
 _KEEP_SERVING = ["sleep", "6"]
@@ -80,102 +67,11 @@ _MORE_BYTES = 1 << 20
 """Added to a volume's capacity so that Kubernetes sees a larger request. Storage classes round up, most to a GiB."""
 
 
-@dataclass(frozen=True)
-class Defaults:
-    """The operator's own settings for all pods."""
-
-    engine_image: str
-    seccomp_profile: str = ""
-    """A seccomp profile on the nodes that permits io_uring. Empty: the container runtime's default, which forbids it."""
-    user: int | None = USER
-    """User and group of all pods; None: the cluster chooses them, as OpenShift does."""
-    operator_image: str = OPERATOR_IMAGE
-    """For poolers and proxies."""
-    lakehouse_image: str = LAKEHOUSE_IMAGE
-
-
-@dataclass(frozen=True)
-class Template:
-    """The settings of the user and of the operator for the pods of one role."""
-
-    image: str
-    resources: Resources
-    volume: Volume
-    defaults: Defaults
-    overlay: Mapping[str, object]
-    started_with: Mapping[str, str]
-    """Further settings that a pod reads only at its start, such as the name of the Secret for object storage."""
-    storage: ObjectStorage | None = None
-    """None for computes: they need no object storage, and so get no credentials for it."""
-    backup: ObjectStorage | None = None
-    """For page servers: the store of `bootstrap.restore`. Not in the digest: the revision covers it while it is needed."""
-    keeps_image: bool = False
-    """The image is the operator's, and not in the digest: an update of the operator must not disconnect clients."""
-    catalog_secret: str = ""
-    """For the mirror: the Secret with the keys to its catalog."""
-
-    @property
-    def digest(self) -> str:
-        """Hash of the template, stored in an annotation of each pod. The spelling of a quantity does not change it."""
-        declared = self.resources
-        asked = {"requests": declared.requests, "limits": declared.limits}
-        same = {name: each.model_copy(update={"cpu": shortest(each.cpu)}) for name, each in asked.items()}
-        return self._digest(declared.model_copy(update=same), with_shortest_quantities(self.overlay))
-
-    def is_noted_as(self, noted: str) -> bool:
-        """Returns whether a pod with this digest was started from this template. If not, the pod needs a restart."""
-        # Also accept the digest of an earlier release, which hashed quantities as they were written.
-        return noted in (self.digest, self._digest(self.resources, self.overlay))
-
-    def _digest(self, resources: Resources, overlay: object) -> str:
-        # Unset parts are left out, so that a later operator can add parts without changing existing digests.
-        user = {"user": self.defaults.user} if self.defaults.user != USER else {}
-        more = (self.defaults.seccomp_profile, overlay, self.started_with, user)
-        texts = [json.dumps(part, sort_keys=True) for part in more if part]
-        return digest("" if self.keeps_image else self.image, resources.model_dump_json(), *texts)
-
-
 def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
     """Returns the template for the pods of a role."""
-    image, storage = defaults.engine_image, spec.object_storage
-    read_once = started_with(storage)
-    match role:
-        case Role.SAFEKEEPER:
-            declared, overlay = spec.safekeepers, spec.overlay.safekeepers
-            return Template(image, declared.resources, declared.storage, defaults, overlay, read_once, storage)
-        case Role.PAGE_SERVER:
-            servers, overlay = spec.page_servers, spec.overlay.page_servers
-            backup = spec.bootstrap.restore.storage if spec.bootstrap.restore is not None else None
-            return Template(image, servers.resources, servers.cache, defaults, overlay, read_once, storage, backup)
-        case Role.COMPUTE | Role.LAKE_REPLICA:
-            compute = spec.compute
-            of_postgres = spec.postgres.image or image
-            disk = {"storageClass": compute.cache.storage_class} if compute.cache.storage_class else {}
-            return Template(of_postgres, compute.resources, compute.cache, defaults, spec.overlay.compute, disk)
-        case Role.POOLER:
-            pooler = spec.pooler or Pooler()
-            return _proxy_template(pooler.image, pooler.resources, spec.overlay.pooler, defaults)
-        case Role.PROXY:
-            return _proxy_template("", _PROXY_RESOURCES, spec.overlay.door, defaults)
-        case Role.LAKEHOUSE:
-            return _mirror_template(spec, replace(defaults, seccomp_profile=""))
-
-
-def _mirror_template(spec: ClusterSpec, defaults: Defaults) -> Template:
-    # Without `spec.lakehouse`, the template describes a pod that is being removed.
-    lake = spec.lakehouse or Lakehouse(to=LakeStorage(url=spec.object_storage.url))
-    secret = lake.catalog.credentials.secret_name if lake.catalog and lake.catalog.credentials else ""
-    image, scratch = lake.image or defaults.lakehouse_image, Volume.model_construct(size=lake.scratch_size)
-    read_once = started_with(lake.to) | {"catalog": secret, "scratchSize": str(lake.scratch_size)}
-    return Template(
-        image, lake.resources, scratch, defaults, spec.overlay.lakehouse, read_once, lake.to, catalog_secret=secret
-    )
-
-
-def _proxy_template(image: str, declared: Resources, overlay: Mapping[str, object], defaults: Defaults) -> Template:
-    without_io_uring = replace(defaults, seccomp_profile="")
-    used = image or defaults.operator_image
-    return Template(used, declared, _PROXY_VOLUME, without_io_uring, overlay, {}, keeps_image=not image)
+    record = ROLES[role]
+    found, backup = record.template(spec, defaults), record.backup_store(spec)
+    return found if backup is None else replace(found, backup=backup)
 
 
 def pod(
@@ -186,7 +82,7 @@ def pod(
     The kubelet never restarts a compute: the plan decides whether it starts again, and in which role. The kubelet does restart
     all other members, also while the operator is down.
     """
-    role = manifest.role
+    role, record = manifest.role, ROLES[manifest.role]
     volume = of.volume.model_copy(update={"size": of.volume.size + manifest.more_disk_bytes})
     annotations = {
         naming.ANNOTATION_REVISION: manifest.revision,
@@ -198,16 +94,12 @@ def pod(
         **({naming.ANNOTATION_LAKEBASE: manifest.cluster} if owner.host else {}),
         **({naming.ANNOTATION_IMAGE: of.image} if of.keeps_image else {}),
     }
-    program = (
-        ["lakebase-operator", "door", "--config"] if role in PROXY_ROLES else ["lakebase", role.in_engine, "--config"]
-    )
     container: Object = {
-        # The overlay of the computes names their container.
-        "name": role.in_engine if role is Role.LAKE_REPLICA else role.value,
+        "name": record.container or role.value,
         "image": of.image,
-        "command": [*(MIRROR if role is Role.LAKEHOUSE else program), f"{CONFIGURATION}/{next(iter(manifest.files))}"],
-        "ports": [{"name": port.value, "containerPort": PORTS[port]} for port in PORTS_OF[role]],
-        "resources": resources(of.resources, scratch=volume if role in (Role.COMPUTE, *LAKE_ROLES) else None),
+        "command": [*record.program, "--config", f"{CONFIGURATION}/{next(iter(manifest.files))}"],
+        "ports": [{"name": port.value, "containerPort": PORTS[port]} for port in record.ports],
+        "resources": resources(of.resources, scratch=volume if record.disk is Disk.SCRATCH else None),
         "securityContext": CONTAINER_SECURITY,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "readinessProbe": _probe(period=2, failures=2, path="/readyz")
@@ -220,7 +112,7 @@ def pod(
             {"name": "tmp", "mountPath": "/tmp"},
         ],
     }
-    if role in (Role.COMPUTE, Role.LAKE_REPLICA):
+    if record.runs_postgres:
         container["env"] = [dict(JSON_LOG), *([] if volume.storage_class else [deepcopy(_SHARE)])]
     if role is Role.COMPUTE:
         container["lifecycle"] = {"preStop": {"exec": {"command": ["sh", "-c", _HAND_OVER]}}}
@@ -233,7 +125,7 @@ def pod(
     spec: Object = {
         **pod_basics(of.defaults),
         "restartPolicy": "Never" if role is Role.COMPUTE else "Always",
-        "terminationGracePeriodSeconds": STOP_SECONDS[role],
+        "terminationGracePeriodSeconds": record.stop_seconds,
         **(_avoid_node(*avoided) if avoided[0] else _spread(owner, role, manifest.apart)),
         "tolerations": _tolerations(role),
         "containers": [container],
@@ -397,7 +289,7 @@ def _volume(name: str, role: Role, volume: Volume) -> Object:
     """Returns the source of the data volume. A compute's volume is deleted with its pod, and is on the node's disk by default."""
     if role in CLAIM_ROLES:
         return {"persistentVolumeClaim": {"claimName": name}}
-    if role in PROXY_ROLES:
+    if ROLES[role].disk is Disk.MEMORY:
         return {"emptyDir": {"medium": "Memory", "sizeLimit": format_size(volume.size)}}
     if volume.storage_class:
         return {"ephemeral": {"volumeClaimTemplate": {"spec": claim_spec(volume)}}}

@@ -17,7 +17,7 @@ from lakebase_operator.api.cluster import ObjectStorage, Resources
 from lakebase_operator.resources.kubernetes.job import job_spec, place
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
-from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.templates import Defaults
 
 REMOVAL = "removal"
 _ATTEMPTS_MAX = 10

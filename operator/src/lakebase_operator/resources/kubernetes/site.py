@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from lakebase_operator.addresses import ANY_ADDRESS, ANY_IPV4, IpFamily
 from lakebase_operator.api.cluster import Services
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
-from lakebase_operator.resources.site import PORTS_OF, Place, Port, Role
+from lakebase_operator.resources.roles import ROLES
+from lakebase_operator.resources.site import Place, Port, Role
 
 PORTS: Mapping[Port, int] = {
     Port.APPEND: 7001,
@@ -71,7 +72,7 @@ class PodSite:
         return Place(
             host=name,
             listen_host=self._listen_host,
-            ports={port: PORTS[port] for port in PORTS_OF[role]},
+            ports={port: PORTS[port] for port in ROLES[role].ports},
             data_dir=DATA,
             certificate=f"{CERTIFICATES}/tls.crt",
             key=f"{CERTIFICATES}/tls.key",
