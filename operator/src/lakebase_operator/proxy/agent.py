@@ -36,7 +36,7 @@ _POLL_SECONDS = 1.0
 _LOGIN_SECONDS = 0.25
 # After SIGTERM, nodes still send new clients to a pod for a moment.
 _LINGER_SECONDS = 3.0
-# Then its clients have this long to leave. With the last pause, all fits into `STOP_SECONDS`.
+# Then its clients have this long to leave. With the last pause, all fits into its `stop_seconds`.
 _DRAIN_SECONDS = 20.0
 
 
