@@ -13,6 +13,7 @@ from lakebase_operator.resources.backup import KEYS_PREFIX
 from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.roles import ROLES
+from lakebase_operator.resources.site import Role
 
 STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")
 """The environment variables with the settings and credentials of object storage begin like this."""
@@ -86,7 +87,13 @@ def job_environment(storage: ObjectStorage | None, own_kms_key: str | None = Non
 def member_variables(spec: ClusterSpec, manifest: Manifest) -> dict[str, str]:
     """Returns the variables that a member needs beside the supervisor's. They are stored in a file, so none is a key."""
     store = ROLES[manifest.role].backup_store(spec)
-    return _variables(store) if manifest.reads_backup and store is not None else {}
+    if not manifest.reads_backup or store is None:
+        return {}
+    own = _variables(store)
+    if own or any(name.startswith(_BACKUP_VARIABLES) for name in os.environ):
+        return own | kms_variables(store.kms_key, KEYS_PREFIX)
+    # A variable with the prefix would hide the usual keys. A page server needs the usual KMS key for its own store.
+    return {} if manifest.role is Role.PAGE_SERVER else kms_variables(store.kms_key)
 
 
 def _variables(storage: ObjectStorage) -> dict[str, str]:
