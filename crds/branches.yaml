@@ -1381,6 +1381,19 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              stream:
+                description: Only with `spec.backup.stream`, or after a standby has taken over.
+                properties:
+                  url:
+                    type: string
+                  shipper:
+                    description: The member that writes the stream; empty while none is needed.
+                    type: string
+                  sealedBy:
+                    description: UUID of the lakebase that has taken over. This one is then fenced for good, whatever its manifest says.
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               borrowing:
                 description: Only with `spec.bootstrap.restore`, once a page server has reported.
                 properties:

@@ -37,6 +37,9 @@ class Convergence:
         yield from self._other_computes(self.host, spec.compute.replicas, spec.compute.spares)
         if spec.backup is not None:
             yield from self._not_backed_up()
+        shipped = [it.branch for it in self.members.shippers.values()]
+        if shipped != ([listed.main] if spec.backup is not None and spec.backup.stream else []):
+            yield f"shippers run for {shipped}"
         serving = {listed.main}
         for loop in self.branches.values():
             found, declared = listed.get(loop.declared.branch), loop.declared

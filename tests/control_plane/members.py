@@ -9,6 +9,7 @@ from control_plane.nodes import Nodes
 from control_plane.page_service import PageServer
 from control_plane.proxy import Proxy
 from control_plane.safekeeper import Safekeeper
+from control_plane.shipper import Shipper, Stream
 from control_plane.site import SimulatedSite
 from control_plane.storage import Storage
 from control_plane.violation import Violation
@@ -34,6 +35,8 @@ class Members:
         self.page_servers: dict[str, PageServer] = {}
         self.agents: dict[str, Agent] = {}
         self.proxies: dict[str, Proxy] = {}
+        self.shippers: dict[str, Shipper] = {}
+        self.stream = Stream()
         self.ghosts: list[Agent] = []
         self.forgotten: list[Safekeeper] = []
         """These two: members on lost machines that the platform was told to forget. They still run."""
@@ -52,9 +55,9 @@ class Members:
         self._new_id = new_id
 
     @property
-    def by_name(self) -> dict[str, Safekeeper | Agent | PageServer | Proxy]:
+    def by_name(self) -> dict[str, Safekeeper | Agent | PageServer | Proxy | Shipper]:
         """All members that the platform knows."""
-        return {**self.safekeepers, **self.agents, **self.page_servers, **self.proxies}
+        return {**self.safekeepers, **self.agents, **self.page_servers, **self.proxies, **self.shippers}
 
     @property
     def computes(self) -> list[Agent]:
@@ -100,6 +103,8 @@ class Members:
                 commits += [(entry.id, now) for entry in agent.entries[len(commits) :]]
             if commit is not None:
                 yield agent, commit
+        for shipper in self.shippers.values():
+            shipper.step(self.stream, self.acceptors(shipper.branch), now)
         for server in self.page_servers.values():
             is_due = now - server.since_ms >= _RESTART_MS and server.quick_ends < QUICK_ENDS_MAX
             if server.running:
@@ -115,7 +120,7 @@ class Members:
         if self.owners.setdefault(name, loop) != loop:
             raise Violation(f"{loop} starts {name}, which is a member of {self.owners[name]}")
         present = self.by_name.get(name)
-        runs = present is not None and (isinstance(present, Proxy) or present.running)
+        runs = present is not None and (isinstance(present, Proxy | Shipper) or present.running)
         is_outdated = self.revisions.get(name, manifest.revision) != manifest.revision
         if runs and is_outdated and not step.restarts:
             return
@@ -136,6 +141,9 @@ class Members:
             case Role.POOLER | Role.PROXY:
                 if starts:
                     self.proxies[name] = Proxy(manifest.role, now)
+            case Role.SHIPPER:
+                if starts:
+                    self.shippers[name] = Shipper.of(manifest, now)
             case Role.LAKEHOUSE | Role.LAKE_REPLICA:
                 raise NotImplementedError("no manifest of this world has a lakehouse")
 
@@ -155,7 +163,7 @@ class Members:
         if safekeeper is not None and safekeeper.lost:
             self.forgotten.append(safekeeper)
         self.nodes.remove(name)
-        for known in (self.page_servers, self.proxies, self.manifests, self.owners):
+        for known in (self.page_servers, self.proxies, self.shippers, self.manifests, self.owners):
             known.pop(name, None)
 
     def give_map(self, agent: Agent, version: int, shards: tuple[int, ...]) -> None:
@@ -245,7 +253,7 @@ class Members:
             main_branch=server.main if server.list_version else "",
         )
 
-    def _seen(self, name: str, process: Safekeeper | Agent | PageServer | Proxy, now: int) -> ObservedMember:
+    def _seen(self, name: str, process: Safekeeper | Agent | PageServer | Proxy | Shipper, now: int) -> ObservedMember:
         match process:
             case Safekeeper():
                 role, running, instance = (
@@ -259,6 +267,8 @@ class Members:
                 role, running, instance = Role.PAGE_SERVER, process.running, process.instance
             case Proxy():
                 role, running, instance = process.role, True, process.since_ms
+            case Shipper():
+                role, running, instance = Role.SHIPPER, True, process.since_ms
         manifest, agent = self.manifests.get(name), self.agents.get(name)
         return ObservedMember(
             name=name,
@@ -279,7 +289,7 @@ class Members:
             revision=self.revisions.get(name, ""),
             digest=manifest.digest if manifest else "",
             labels=manifest.labels if manifest else {},
-            disk="" if isinstance(process, Proxy) else process.disk,
+            disk="" if isinstance(process, Proxy | Shipper) else process.disk,
         )
 
 

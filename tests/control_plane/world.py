@@ -250,6 +250,11 @@ class World:
             page_servers=servers,
             computes=computes,
             proxies=self._ask_proxies(operator, seen),
+            reports={
+                name: operator.hear(name, it.report(members.stream, self.jobs.backups, now), now)
+                for name, it in members.shippers.items()
+                if name in seen
+            },
             waiting_clients=loop.waiting if self.site.local_proxy else 0,
             activities=self._activities(loop, status, computes),
             jobs=dict(self.jobs.by_name) if host is None else {},

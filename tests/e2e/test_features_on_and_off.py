@@ -115,16 +115,19 @@ def test_clients_work_as_soon_as_restore_and_undo_return(lakebase: Lakebase, cli
 @pytest.mark.promise("On Kubernetes, backups are made and verified without a restart")
 @pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
 def test_backup_has_the_rows_of_a_client(lakebase: Lakebase, client: Client) -> None:
-    """The verification queries a PostgreSQL that is started from the backup."""
+    """The verification queries a PostgreSQL that is started from the backup. The stream keeps up meanwhile."""
     to = cast("Document", example_field("backup.yaml", "backup"))["to"]
     verify = {"sql": "SELECT count(*) = 1 FROM features WHERE id = 0"}
 
-    with declared(lakebase, "backup", {"to": to, "prove": "never", "verify": verify}):
+    with declared(lakebase, "backup", {"to": to, "prove": "never", "verify": verify, "stream": True}):
         wait_true(lakebase, "BackedUp")
         client("psql -Xc 'UPDATE features SET id = 0 WHERE id = 1'")
         assert "verified" in lakebase.command("backup", "--keep", "1d", "--prove")
+        wait_true(lakebase, "Streaming")
+        assert re.search(r"stream +s3://\S+ is \d\.\d s behind", said := lakebase.command("status")), said
 
     wait_for("backups are off", lambda: not lakebase.condition("BackedUp") and not lakebase.pod("demo-proof"), 60)
+    wait_for("the shipper is gone", lambda: not lakebase.pods("shipper"), 60)
     assert client(_WORK) == _ROWS
 
 

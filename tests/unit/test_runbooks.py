@@ -30,6 +30,8 @@ NO_ROW_IN_ENGINE = {
     "TLS files changed but cannot be used; the earlier ones stay in use",
     "TLS is off: anyone who reaches the ports can read all pages",
     "TLS is off: anyone who reaches the ports can rewrite history",
+    "TLS is off: the shipper does not check whose WAL it ships",
+    "the stream is sealed: another lakebase has taken over, and nothing is shipped any more",
     "WAL is delayed at random, for a test",
     "a query for PostgreSQL's metrics fails",
     "a reader does not take its answers; closing the connection",

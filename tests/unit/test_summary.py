@@ -156,7 +156,7 @@ def test_every_documented_reason_has_words() -> None:
     reference = text[text.index("### Available") : text.index("## Events")]
     leads = re.findall(r"^- ((?:`\w+`(?:, )?)+)", reference, re.MULTILINE)
     healthy = {"PrimaryServes", "OnDemand", "AllMembers", "Majority", "AllShardsServe", "Answers", "TablesCurrent"}
-    healthy |= {"SurvivesZone", "SurvivesNode", "NotDemanded", "CheckPassed", "MigrationUnderWay"}
+    healthy |= {"SurvivesZone", "SurvivesNode", "NotDemanded", "CheckPassed", "MigrationUnderWay", "StreamCurrent"}
     reasons = set(re.findall(r"\w+", " ".join(leads)))
 
     assert len(reasons) > 50

@@ -1051,6 +1051,9 @@ spec:
                       *)$
                     type: string
                     default: 0 * * * *
+                  stream:
+                    type: boolean
+                    description: True also copies committed WAL to `to` each second, so that a restore loses only seconds.
                   keep:
                     description: 'Which backups are kept: the newest, and every backup that one of these fields selects. With no fields,
                       all are kept.'
@@ -2776,6 +2779,19 @@ spec:
                         type: string
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              stream:
+                description: Only with `spec.backup.stream`, or after a standby has taken over.
+                properties:
+                  url:
+                    type: string
+                  shipper:
+                    description: The member that writes the stream; empty while none is needed.
+                    type: string
+                  sealedBy:
+                    description: UUID of the lakebase that has taken over. This one is then fenced for good, whatever its manifest says.
+                    type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               borrowing:

@@ -855,6 +855,16 @@ spec:
       annotations:
         summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: backups have vanished from their store'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasebackupsvanished
+    - alert: LakebaseStreamBehind
+      expr: |-
+        max by (namespace, cluster) (lakebase_operator_condition{type="Streaming"}) == 0
+        or max by (namespace, cluster) (lakebase_shipper_gap) == 1
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the stream of its WAL lags, has a gap, or is sealed'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasestreambehind
     - alert: LakebasePoolersAway
       expr: |-
         max by (namespace, cluster) (lakebase_operator_condition{type="Pooler"}) == 0

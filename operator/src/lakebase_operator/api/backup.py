@@ -66,6 +66,8 @@ class Backup(Model):
         default="0 * * * *", max_length=256, json_schema_extra={"pattern": f"^({SCHEDULE_PATTERN})$"}
     )
     """Five fields of cron or a name like `@daily`, in UTC; `continuous` is every minute. The first backup is made at once."""
+    stream: Annotated[bool, Field(strict=True)] | None = Field(default=None, exclude_if=lambda value: value is None)
+    """True also copies committed WAL to `to` each second, so that a restore loses only seconds."""
     keep: Keep = Keep(last=24, daily=7, weekly=4, monthly=12)
     prove: VerificationInterval = VerificationInterval.WEEKLY
     verify: Verify | None = None

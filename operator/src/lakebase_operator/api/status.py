@@ -31,6 +31,7 @@ from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.slot_status import SlotStatus
+from lakebase_operator.api.stream import StreamStatus
 from lakebase_operator.api.survival import Apart, MoveAttempts, Survives
 
 UNSEEN = {"observedGeneration": -1}
@@ -575,6 +576,8 @@ class ClusterStatus(Grants):
     """The page server that is stopped for a restart or a sleep as soon as object storage answers."""
     backup: BackupStatus | None = None
     """Only with `spec.backup`."""
+    stream: StreamStatus | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Only with `spec.backup.stream`, or after a standby has taken over."""
     borrowing: Borrowing | None = None
     """Only with `spec.bootstrap.restore`, once a page server has reported."""
     origin: Origin | None = None
@@ -632,6 +635,11 @@ class ClusterStatus(Grants):
     def upgrade(self) -> UpgradeState | None:
         """The upgrade that is about to replace this state, and has taken its writer away."""
         return self.restore.upgrade if self.restore and self.restore.phase is not RestorePhase.FENCE else None
+
+    @property
+    def sealed_by(self) -> str:
+        """UUID of the standby that has taken over; empty if none is known to have."""
+        return self.stream.sealed_by if self.stream else ""
 
     @property
     def is_asleep(self) -> bool:

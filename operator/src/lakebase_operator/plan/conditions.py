@@ -599,7 +599,8 @@ def _fenced(draft: Draft, log: Log) -> Condition:
         return Condition.of("Fenced", False, "NotDeclared")
     # The state that this plan puts in the place of a fenced one still has its writer.
     if draft.stored.is_fenced and draft.status.is_fenced and log.is_fenced(draft.stored.term, NOBODY):
-        return Condition.of("Fenced", True, "MajorityFenced", "no commit is acknowledged until spec.fenced is false")
+        until = "any more: a standby has taken over" if draft.stored.sealed_by else "until spec.fenced is false"
+        return Condition.of("Fenced", True, "MajorityFenced", f"no commit is acknowledged {until}")
     return Condition.of(
         "Fenced",
         False,

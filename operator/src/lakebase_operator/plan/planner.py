@@ -54,6 +54,9 @@ from lakebase_operator.plan.operations.restore.status import RESTORE
 from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
 from lakebase_operator.plan.operations.sleep.storage import drive_storage
+from lakebase_operator.plan.operations.standby.sealed import in_effect, notice_seal
+from lakebase_operator.plan.operations.standby.shipping import keep_stream
+from lakebase_operator.plan.operations.standby.status import STREAM
 
 REPORTERS = (
     BACKUP,
@@ -70,6 +73,7 @@ REPORTERS = (
     SLOTS,
     MIGRATIONS,
     LAKEHOUSE,
+    STREAM,
 )
 """In the order of their conditions. `Progressing` names the first that is under way."""
 
@@ -82,7 +86,7 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
 
     Raises: PlanRefused, which is a bug in the planner.
     """
-    draft = Draft(cluster, observed)
+    draft = Draft(in_effect(cluster, observed.status), observed)
     host = observed.host
     if host is not None:
         note_origin(draft, host)
@@ -113,6 +117,7 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
 def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None]]:
     """Yields each recipe, the kinds of branch that it is for, and the work that must be admitted for it to run."""
     # Object storage and the safekeepers outrank the status, so nothing is decided before it has caught up with them.
+    yield notice_seal, Kind.MAIN, None
     yield adopt_main, Kind.MAIN, None
     yield drop_outdated_restore, Kind.MAIN, None
     yield adopt, Kind.ANY, None
@@ -146,6 +151,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield remove_unwanted_job, Kind.MAIN, None
     yield _plan_successor, Kind.MAIN, None
     yield keep_backups, Kind.WITH_STATUS, Work.FOLLOW_BACKUPS
+    yield keep_stream, Kind.MAIN, None
     yield drive_storage, Kind.WITH_STATUS, Work.USE_LOG
 
 

@@ -38,7 +38,11 @@ def measure(status: ClusterStatus, host: ClusterStatus | None, read: Read, *, re
     others = [
         it.name for it in status.computes if serves and replicas and it.name not in (status.primary, *status.spares)
     ]
-    asked = {**dict.fromkeys((*safekeepers, *others), _OWN), **({status.primary: _POSTGRES} if serves else {})}
+    shippers = [status.stream.shipper] if serves and status.stream and status.stream.shipper else []
+    asked = {
+        **dict.fromkeys((*safekeepers, *others, *shippers), _OWN),
+        **({status.primary: _POSTGRES} if serves else {}),
+    }
     answers = _answers(asked, read)
     postgres = answers.get(status.primary, "")
     sizes = list(_samples(postgres, "pg_database_size_bytes", "datname"))
@@ -57,7 +61,8 @@ def measure(status: ClusterStatus, host: ClusterStatus | None, read: Read, *, re
         failed_queries=tuple(
             name for name, it in _samples(postgres, "pg_exporter_query_failed", "query") if it and name != "login"
         ),
-        lag_ms=of_each(others if status.replicas == len(others) else [], "lakebase_compute_replay_lag_seconds", 1000),
+        lag_ms=of_each(others if status.replicas == len(others) else [], "lakebase_compute_replay_lag_seconds", 1000)
+        | of_each(shippers, "lakebase_shipper_lag_seconds", 1000),
         # The gauge is 0 until a safekeeper has first looked at its disk.
         free_bytes={name: it for name, it in of_each(safekeepers, "lakebase_safekeeper_disk_free_bytes").items() if it},
     )

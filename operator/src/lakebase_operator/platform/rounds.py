@@ -33,6 +33,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.failover.step_types import Demote
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap
 from lakebase_operator.plan.operations.restore.step_types import SaveRestores
+from lakebase_operator.plan.operations.standby.sealed import in_effect
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import Platform, StatusUnreadable
@@ -179,7 +180,7 @@ class Rounds:
             if line not in self._waiting:
                 _log.info("waits: %s", line)
         self._waiting = plan.waiting
-        is_written = await self._apply(cluster, plan)
+        is_written = await self._apply(in_effect(cluster, observed.status), plan)
         now = time.monotonic()
         self._primary = plan.status.primary
         report = observed.computes.get(self._primary, LastReport[ComputeReport]()).now

@@ -10,7 +10,9 @@ from typing import Protocol
 
 from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage
 from lakebase_operator.api.lakehouse import MirrorReport
+from lakebase_operator.api.stream import ShipperReport
 from lakebase_operator.resources.kubernetes import templates
+from lakebase_operator.resources.shipper import shipper_template, stream_store
 from lakebase_operator.resources.site import Port, Role
 
 ENGINE = "lakebase"
@@ -152,5 +154,18 @@ ROLES: Mapping[Role, RoleRecord] = {
         container="compute",  # The overlay of the computes names their container.
         has_service=True,
         is_optional=True,
+    ),
+    Role.SHIPPER: RoleRecord(
+        title="shipper",
+        program=(ENGINE, "shipper"),
+        ports=(Port.ADMIN, Port.METRICS),
+        certificate="follower",
+        template=shipper_template,
+        disk=Disk.MEMORY,
+        stop_seconds=5,
+        stop_order=25,
+        backup_store=stream_store,
+        is_optional=True,
+        report=ShipperReport,
     ),
 }

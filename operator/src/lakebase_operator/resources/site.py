@@ -19,6 +19,7 @@ class Role(StrEnum):
     """Labels, names of pods and `--json` were released with this spelling."""
     LAKEHOUSE = "lakehouse"
     LAKE_REPLICA = "lake-replica"
+    SHIPPER = "shipper"
 
 
 ENGINE_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER, Role.COMPUTE)

@@ -64,6 +64,9 @@ _NO_LAKEBASE = Explanation(
     "This branch cannot run, because the lakebase that it was created from does not exist.",
     "Recreate the lakebase that spec.cluster names, or delete the branch.",
 )
+_STREAM_LAGS = Explanation(
+    "Recent commits have not reached the backups' store. The database itself is not affected.", _LOGS, "logs"
+)
 _FRAGILE = "The loss of one node or zone would stop the database."
 
 NORMAL = frozenset(
@@ -141,6 +144,22 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "backup --prove",
     ),
     "ProofOld": Explanation("The verification of backups is overdue.", "Make and verify one now:", "backup --prove"),
+    # Streaming
+    "StreamStarting": Explanation("The stream of WAL to the backups' store is starting.", weight=Weight.WORK),
+    "StreamBehind": _STREAM_LAGS,
+    "StreamFailing": _STREAM_LAGS,
+    "StreamGap": Explanation(
+        "The stream of WAL to the backups' store has a gap, so new commits could not be restored.",
+        "Wait for the next backup, which starts by itself.",
+        quotes=False,
+    ),
+    "StreamSealed": Explanation(
+        "A standby has taken over. This lakebase will never accept writes again.",
+        "Send clients to the standby. Commits that did not reach it can be read in a branch:",
+        "branch",
+        Weight.OUTAGE,
+        quotes=False,
+    ),
     # Pooler, Lakehouse, RolesApplied
     "NoPoolerServes": Explanation("Clients cannot connect through the pooler.", _LOGS, "logs"),
     "MirrorStarting": Explanation("The mirror of tables in the lakehouse is starting.", weight=Weight.WORK),

@@ -10,6 +10,7 @@ from lakebase_operator.api.point_in_time import Time, parse_moment
 from lakebase_operator.api.quantities import size_text, spell_duration
 from lakebase_operator.api.slot_status import SLOTS_VALID
 from lakebase_operator.api.status import FailoverCause
+from lakebase_operator.api.stream import STREAMING
 from lakebase_operator.api.survival import FAULT_TOLERANT, Survives
 from lakebase_operator.summary.explanations import Weight
 from lakebase_operator.summary.notices import DOWN, FAILOVER_MS_USUAL, Notice, notices
@@ -85,6 +86,7 @@ def summarize(situation: Situation) -> Summary:
         *_survives(situation),
         *_history(situation, moment),
         *_backup(situation),
+        *_stream(situation),
         *_branches(situation, moment),
         *_features(situation, moment),
         *_lately(situation, moment),
@@ -210,7 +212,7 @@ def _history(situation: Situation, moment: Moment) -> Iterator[Row]:
 def _backup(situation: Situation) -> Iterator[Row]:
     state, now_ms = situation.status.backup, situation.now_ms
     if state is None:
-        if situation.status.origin is None and situation.spec is not None:
+        if situation.status.origin is None and situation.spec is not None and not situation.status.sealed_by:
             yield Row("backup", "none is configured" if situation.spec.backup is None else "none yet")
         return
     last, verified = state.last, state.last_proven
@@ -229,6 +231,15 @@ def _backup(situation: Situation) -> Iterator[Row]:
     yield Row("backup", text)
     if verified is not None and verified.warning:
         yield Row("backup", f"the verification was incomplete: {verified.warning}")
+
+
+def _stream(situation: Situation) -> Iterator[Row]:
+    status = situation.status
+    if status.stream is None or not status.holds(STREAMING) or status.phase == DOWN:
+        return
+    lag_ms = situation.measured.lag_ms.get(status.stream.shipper)
+    text = "keeps up" if lag_ms is None else f"is {lag_ms / 1000:.1f} s behind"
+    yield Row("stream", f"{status.stream.url} {text if status.stream.shipper else 'has every commit'}")
 
 
 def _branches(situation: Situation, moment: Moment) -> Iterator[Row]:

@@ -1,0 +1,36 @@
+"""Fences a lakebase for good once its stream is sealed.
+
+The status keeps the seal, so no change of the manifest lifts the fence. After a lost status the shipper finds the seal again, and
+`core/seal.py` holds up a new primary until then.
+"""
+
+from lakebase_operator.api.cluster import Declared, LakebaseCluster
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import StreamStatus, sealed_text
+from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.requests import pending_request, refuse
+from lakebase_operator.plan.core.seal import shipper_report
+from lakebase_operator.plan.model import RequestKind
+
+_READING = (RequestKind.PREVIEW, RequestKind.WAKE_STORAGE)
+
+
+def in_effect(cluster: Declared, status: ClusterStatus) -> Declared:
+    """Returns the manifest to follow. After a seal, it is fenced and has no backups."""
+    if not status.sealed_by or not isinstance(cluster, LakebaseCluster):
+        return cluster
+    return cluster.model_copy(update={"spec": cluster.spec.model_copy(update={"fenced": True, "backup": None})})
+
+
+def notice_seal(draft: Draft, _log: Log) -> None:
+    """Stores the seal that the shipper reports. From then on, refuses the requests that would write."""
+    stored, report = draft.stored, shipper_report(draft)
+    if stored.sealed_by:
+        if request := pending_request(draft, *(kind for kind in RequestKind if kind not in _READING)):
+            refuse(draft, request, sealed_text(stored.sealed_by))
+            # This ends the plan: later recipes would advise to release the fence.
+            draft.grant(last_request=request.id)
+    elif report is not None and report.sealed_by:
+        draft.grant(stream=StreamStatus(url=stored.stream.url if stored.stream else "", sealed_by=report.sealed_by))
+        draft.event("StreamSealed", sealed_text(report.sealed_by), warning=True)

@@ -1,0 +1,67 @@
+"""Starts, restarts and removes the shipper of `spec.backup.stream`, and asks for the backups that the stream needs.
+
+The shipper has no state, and two at once are safe, so the status grants nothing for it.
+"""
+
+from lakebase_operator.api.quantities import parse_lsn
+from lakebase_operator.api.status import Topic
+from lakebase_operator.api.stream import StreamStatus
+from lakebase_operator.plan.branch.rollout import keep_member
+from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.quorum import NOBODY, Log
+from lakebase_operator.plan.core.seal import awaits_stream, shipper_report
+from lakebase_operator.plan.model import RemoveMember
+from lakebase_operator.plan.operations.standby.status import is_current
+from lakebase_operator.resources.shipper import shipper, shipper_name, stream_store
+
+LAST_WAL_MS_MAX = 60_000
+"""The sleep of page servers and safekeepers waits this long for the shipper. Later, only a backup takes the last commits."""
+BACKUP_PAUSE_MS = 30_000
+"""The least time from the end of a backup to one that the shipper asks for. It needs seconds to see the first."""
+
+
+def keep_stream(draft: Draft, log: Log) -> None:
+    """Plans the shipper. Call it after `keep_backups`, and before `drive_storage`."""
+    stored, store, name = draft.stored, stream_store(draft.spec), shipper_name(draft.name)
+    if store is None:
+        draft.note(stream=stored.stream if stored.sealed_by else None)
+    else:
+        is_resting = stored.is_asleep and _may_rest(draft, log, store.url)
+        draft.note(stream=StreamStatus(url=store.url, shipper="" if is_resting else name))
+    if store is None or not (draft.status.stream and draft.status.stream.shipper):
+        if name in draft.observed.members:
+            draft.do(RemoveMember(name, volume=True))
+        return
+    safekeepers = [grant for grant in stored.safekeepers if grant.disk]
+    if not stored.bootstrap.log_created or not safekeepers:
+        return
+    for manifest in keep_member(draft, shipper(draft.name, store, draft.identity, safekeepers, draft.site)):
+        draft.ensure(manifest)
+        if draft.differences is not None:
+            draft.differences += (f"{name} needs a restart for the changed manifest",)
+    _ask_for_backup(draft)
+    if awaits_stream(draft):
+        draft.wait(f"waits until {name} has seen in {store.url} that no standby has taken over", Topic.START)
+    elif stored.is_asleep and draft.since_ms(stored.sleep.since_ms if stored.sleep else 0) < LAST_WAL_MS_MAX:
+        draft.wait(f"{name}: ships the last commits before it stops")
+
+
+def _may_rest(draft: Draft, log: Log, url: str) -> bool:
+    """Whether the shipper of a sleeping lakebase has nothing left that it could ship."""
+    stored, report = draft.stored, shipper_report(draft)
+    if stored.stream == StreamStatus(url=url) or stored.is_without_safekeepers:
+        return True
+    if report is None or stored.sleep is None or not log.is_fenced(stored.term, NOBODY):
+        return False
+    end = max(log.commit_lsn, parse_lsn(stored.sleep.commit_lsn))
+    return is_current(draft, report) and parse_lsn(report.shipped_lsn or "0/0") >= end
+
+
+def _ask_for_backup(draft: Draft) -> None:
+    """A failed backup is repeated anyway, after a pause that grows."""
+    report, state = shipper_report(draft), draft.status.backup
+    if report is None or not report.backup_due or state is None or state.last is None:
+        return
+    runs = state.backups
+    if runs.running is None and not runs.failures and draft.since_ms(runs.ended_ms) >= BACKUP_PAUSE_MS:
+        draft.note(backup=state.but(backups=runs.but(is_requested=True)))

@@ -1,0 +1,77 @@
+"""The condition `Streaming`. It affects neither `Ready` nor the phase: clients are served without a stream."""
+
+from lakebase_operator.api.quantities import format_duration
+from lakebase_operator.api.status import Condition
+from lakebase_operator.api.stream import STREAMING, ShipperReport, sealed_text
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
+from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.reporter import Reporter
+from lakebase_operator.plan.core.seal import SILENT_MS_MAX, shipper_report
+from lakebase_operator.resources.shipper import shipper_name, stream_store
+
+LAG_MS_MAX = 10_000
+"""A larger lag makes the condition false."""
+_CURRENT = "StreamCurrent"
+
+
+def is_current(draft: Draft, report: ShipperReport) -> bool:
+    """Whether a restore would get all commits but those of the last seconds."""
+    return _judge_report(draft, report)[0] == _CURRENT
+
+
+def _conditions(draft: Draft, _log: Log) -> list[Condition]:
+    stored = draft.stored
+    if stored.sealed_by:
+        return [Condition.of(STREAMING, False, "StreamSealed", sealed_text(stored.sealed_by))]
+    if stream_store(draft.spec) is None:
+        return []
+    known = next((it for it in stored.conditions if it.type == STREAMING), None)
+    reason, text = _judge(draft)
+    # Errors of a store have times and request numbers. Each new message would cost a write of the status.
+    if known is not None and (not reason or known.reason == reason == "StreamFailing"):
+        return [known]
+    return [Condition.of(STREAMING, reason == _CURRENT, reason or "StreamStarting", text[:REASON_CHARACTERS])]
+
+
+def _judge(draft: Draft) -> tuple[str, str]:
+    """Returns reason and message. The reason is empty if there is no news, as during a restart of the shipper or the operator."""
+    name, state = shipper_name(draft.name), draft.stored.stream
+    if draft.stored.is_asleep and state is not None and not state.shipper:
+        return "", "the stream begins when the lakebase wakes"
+    member, last = draft.observed.members.get(name), draft.observed.reports.get(name)
+    report = shipper_report(draft)
+    if report is not None and (report.lag_ms is not None or report.trouble or report.state != "starting"):
+        is_new = member is not None and member.running_ms < SILENT_MS_MAX
+        reason, text = _judge_report(draft, report)
+        # After a sleep, the lag is at first that of the last object before it.
+        return ("", f"{name} is starting") if is_new and reason == "StreamBehind" else (reason, text)
+    if why := draft.start_refusal(name):
+        return "StreamFailing", f"{name}: {why}"
+    if member is None:
+        known = draft.stored.reason("StreamFailing")
+        return (known.reason, known.message) if known else ("", f"{name} is starting")
+    if why := member.start_problem or ("" if member.running else member.exit):
+        return "StreamFailing", f"{name}: {why}"
+    if last is not None and max(last.silent_ms, member.running_ms if report else 0) >= SILENT_MS_MAX:
+        return "StreamBehind", f"{name} cannot read the stream" if report else f"{name} does not answer"
+    return "", f"{name} is starting"
+
+
+def _judge_report(draft: Draft, report: ShipperReport) -> tuple[str, str]:
+    if report.sealed_by:
+        return "StreamSealed", sealed_text(report.sealed_by)
+    # Without a writer, safekeepers may have WAL that never gets committed, so the shipper cannot vouch for a later time.
+    has_all = draft.stored.is_fenced and report.lag_bytes == 0 and not report.trouble
+    if not has_all and (report.lag_ms is None or report.lag_ms > LAG_MS_MAX):
+        if report.trouble:
+            return "StreamFailing", report.trouble
+        return "StreamBehind", f"commits from more than {format_duration(LAG_MS_MAX)} ago may not be in the stream"
+    if report.backup_due == "first":
+        return "StreamStarting", "the stream waits for the first backup"
+    identity = draft.stored.identity
+    if report.backup_due == "gap" or (identity is not None and report.branch != identity.branch):
+        return "StreamGap", "new commits cannot be restored before the next backup, which starts by itself"
+    return _CURRENT, ""
+
+
+STREAM = Reporter(conditions=_conditions)

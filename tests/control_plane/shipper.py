@@ -1,0 +1,72 @@
+"""A model of the shipper, and of its stream in the backups' store."""
+
+import tomllib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Self
+
+from control_plane.acceptor import Acceptor
+from lakebase_operator.api.quantities import Lsn, format_lsn
+from lakebase_operator.api.stream import ShipperReport
+from lakebase_operator.resources.member_manifest import Manifest
+
+_ROUND_MS = 500
+"""A shipper first reads the stream after this time, which is longer than the start of a primary."""
+
+
+@dataclass
+class Stream:
+    """What the newest object says."""
+
+    branch: str = ""
+    lsn: int = 0
+    complete_ms: int = 0
+    sealed_by: str | None = None
+    is_away: bool = False
+    is_long: bool = False
+    """So much WAL follows the newest backup that another is due."""
+
+
+@dataclass
+class Shipper:
+    """The process of a shipper."""
+
+    branch: str
+    safekeepers: frozenset[str]
+    since_ms: int
+    state: str = "starting"
+    commit_lsn: int = 0
+
+    @classmethod
+    def of(cls, manifest: Manifest, now: int) -> Self:
+        """Starts a shipper."""
+        config = tomllib.loads(manifest.files["shipper.toml"])
+        return cls(config["branch"], frozenset(it["append"].partition(":")[0] for it in config["safekeepers"]), now)
+
+    def step(self, stream: Stream, acceptors: Sequence[Acceptor], now: int) -> None:
+        """Reads the stream, and adds all that a majority of its safekeepers knows to be committed."""
+        serving = [it for it in acceptors if it.serves and it.name in self.safekeepers]
+        self.commit_lsn = max((it.commit for it in serving), default=self.commit_lsn)
+        if stream.is_away or now - self.since_ms < _ROUND_MS:
+            return
+        self.state = "sealed" if stream.sealed_by else "shipping"
+        if not stream.sealed_by and 2 * len(serving) > len(self.safekeepers):
+            stream.branch, stream.lsn, stream.complete_ms = self.branch, self.commit_lsn, now
+
+    def report(self, stream: Stream, backups: Sequence[tuple[str, int]], now: int) -> ShipperReport:
+        """backups: the branch and the position of each."""
+        trouble = f"the stream cannot be written: request {now} has failed" if stream.is_away else None
+        if self.state == "starting" or stream.branch != self.branch:
+            sealed_by = stream.sealed_by if self.state == "sealed" else None
+            return ShipperReport(self.branch, self.state, sealed_by=sealed_by, trouble=trouble)
+        due = "first" if not backups else "gap" if backups[-1][0] != self.branch else "size" if stream.is_long else None
+        return ShipperReport(
+            self.branch,
+            self.state,
+            shipped_lsn=format_lsn(Lsn(stream.lsn)),
+            lag_bytes=self.commit_lsn - stream.lsn,
+            lag_ms=now - stream.complete_ms,
+            backup_due=due,
+            sealed_by=stream.sealed_by if self.state == "sealed" else None,
+            trouble=trouble,
+        )

@@ -1,0 +1,201 @@
+"""The shipper of `backup.stream`, and the fence after a seal, in the simulated world."""
+
+import pytest
+
+from control_plane.scenes import serving
+from control_plane.world import World
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.model import EnsureMember, RequestKind, WriteStatus
+from lakebase_operator.plan.operations.standby.shipping import BACKUP_PAUSE_MS
+from lakebase_operator.plan.planner import plan
+
+BACKUP = {"to": {"url": "s3://west/demo"}, "prove": "never"}
+STREAM = {**BACKUP, "stream": True}
+SLEEPY = {"replicas": 0, "sleepAfter": "5s", "storageSleepAfter": "5s"}
+SHIPPER, WEST = "demo-shipper", "00000000-0000-4000-8000-00000000beef"
+
+
+def streaming(**spec: object) -> World:
+    """A lakebase whose stream is current."""
+    world = serving(plan, has_local_proxy=False, backup=STREAM, **spec)
+    world.until("current", lambda: world.status.holds("Streaming"))
+    return world
+
+
+def assert_stays_fenced(world: World) -> None:
+    """No commit is acknowledged from now on, and neither a backup nor a shipper runs in the end."""
+    commits = len(world.acknowledged)
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+    world.rounds(30, ticks=4)
+    assert (world.status.sealed_by, world.status.phase, len(world.acknowledged)) == (WEST, "Fenced", commits)
+    assert world.status.reason("StreamSealed")
+    assert (world.status.backup, world.jobs.by_name, world.members.shippers) == (None, {}, {})
+
+
+def test_stream_comes_and_goes_without_touching_other_members() -> None:
+    """Without the field, neither spec nor status has a trace of it."""
+    world = serving(backup=BACKUP)
+    before = world.status
+    assert "stream" not in before.model_dump() | world.cluster.spec.model_dump()["backup"]
+
+    world.declare(backup=STREAM)
+    steps = world.rounds(20)
+    assert {step.manifest.name for step in steps if isinstance(step, EnsureMember)} == {SHIPPER}
+    assert world.status.holds("Streaming")
+
+    world.declare(backup=BACKUP)
+    world.converge()
+    assert (world.status.stream, world.status.conditions) == (None, before.conditions)
+
+
+def test_status_is_written_neither_for_the_lag_nor_for_each_error_nor_by_a_new_operator() -> None:
+    """The lag and the text of a store's error change all the time."""
+    world = streaming()
+    world.operators[0].crash()
+    assert not world.rounds(20)
+
+    world.members.stream.is_away = True
+    steps = world.rounds(40, ticks=10)
+
+    assert [type(step) for step in steps] == [WriteStatus]
+    assert world.status.reason("StreamFailing")
+    assert world.status.phase == "Ready"
+
+
+def test_shipper_is_repaired_and_follows_the_safekeepers_and_a_restore() -> None:
+    """It reads its configuration only at its start."""
+    world = streaming()
+    world.members.remove(SHIPPER, world.now)
+    world.declare(safekeepers={"count": 5})
+    world.converge()
+    assert world.members.shippers[SHIPPER].safekeepers == {grant.name for grant in world.status.safekeepers}
+
+    before = world.members.stream.branch
+    world.ask(RequestKind.RESTORE, world.status.commit_lsn)
+    world.converge()
+    world.until("current", lambda: world.members.stream.branch != before and world.status.holds("Streaming"))
+
+
+def test_lost_status_is_rebuilt_beside_a_running_shipper() -> None:
+    """The shipper reports while the status has no identity."""
+    world = streaming()
+    shipper = world.members.shippers[SHIPPER]
+
+    world.reset_status(world.host, ClusterStatus())
+    world.converge()
+
+    assert world.status.holds("Streaming")
+    assert world.members.shippers[SHIPPER] is shipper
+
+
+def test_shipper_gets_the_backup_that_it_asks_for_but_not_one_after_the_other() -> None:
+    """A shipper goes on asking until it has seen the new backup."""
+    world = streaming()
+    made = len(world.jobs.backups)
+    world.members.stream.is_long = True
+    world.now += BACKUP_PAUSE_MS
+
+    world.rounds(60, ticks=4)
+
+    assert len(world.jobs.backups) == made + 1
+
+
+def test_shipper_ships_the_last_commit_before_it_stops_and_returns_at_the_wake() -> None:
+    """Once the safekeepers have stopped, nothing can be shipped."""
+    world = streaming(compute=SLEEPY)
+    stream = world.members.stream
+    stream.is_away = True
+    world.fall_asleep()
+    world.rounds(30, ticks=10)
+    assert stream.lsn < max(world.acknowledged.values())
+    assert not world.status.is_storage_asleep
+
+    stream.is_away = False
+    world.stop_safekeepers()
+    assert stream.lsn >= max(world.acknowledged.values())
+    assert (world.members.shippers, world.status.holds("Streaming")) == ({}, True)
+
+    world.connect()
+    assert world.members.shippers[SHIPPER].state == "shipping"
+
+
+def test_dead_bucket_keeps_nothing_awake_and_holds_up_a_wake_only_while_the_stream_is_declared() -> None:
+    """A standby may have taken over meanwhile, but the user must have a way out."""
+    world = streaming(compute=SLEEPY)
+    world.members.stream.is_away = True
+    world.stop_safekeepers()
+    assert (world.members.shippers, world.status.holds("Streaming")) == ({}, False)
+
+    world.host.waiting += 1
+    world.rounds(60, ticks=4)
+    assert world.host.waiting
+    assert "no standby has taken over" in " ".join(world.status.waiting)
+
+    world.declare(backup=BACKUP)
+    world.connect()
+
+
+def test_dead_bucket_holds_up_no_failover_even_with_a_new_shipper() -> None:
+    """One node may have had both the primary and the shipper."""
+    world = streaming()
+    term, world.members.stream.is_away = world.status.term, True
+    world.members.remove(SHIPPER, world.now)
+
+    world.agents[world.status.primary].kill(world.now)
+    world.settle()
+
+    assert world.status.term > term
+
+
+def test_seal_fences_whatever_the_manifest_says_later() -> None:
+    """A GitOps tool may take the manifest back to any earlier version."""
+    world = streaming()
+    world.members.stream.sealed_by = WEST
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+    assert_stays_fenced(world)
+
+    world.declare(backup=BACKUP, fenced=False)
+    request = world.ask(RequestKind.FAILOVER)
+
+    assert_stays_fenced(world)
+    assert world.status.refusal is not None
+    assert (world.status.refusal.request, WEST in world.status.refusal.problem) == (request.id, True)
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_seal_is_found_again_before_a_lost_or_old_status_starts_a_primary(is_old: bool) -> None:
+    """The status is the only record of the seal on this side."""
+    world = streaming()
+    old, world.members.stream.sealed_by = world.status, WEST
+    world.until("without a shipper", lambda: world.status.holds("Fenced") and not world.members.shippers)
+    commits, world.members.stream.is_away = len(world.acknowledged), True
+
+    world.reset_status(world.host, old if is_old else ClusterStatus())
+    world.rounds(60, ticks=4)
+    world.members.stream.is_away = False
+
+    assert len(world.acknowledged) == commits
+    assert_stays_fenced(world)
+
+
+def test_lakebase_that_was_sealed_in_its_sleep_does_not_wake() -> None:
+    """No shipper ran when the seal was written."""
+    world = streaming(compute=SLEEPY)
+    world.stop_safekeepers()
+    world.members.stream.sealed_by = WEST
+
+    world.host.waiting += 1
+
+    assert_stays_fenced(world)
+
+
+def test_region_that_returns_reads_the_seal_before_it_starts_a_primary() -> None:
+    """To the operator, this is a failover."""
+    world = streaming(failover={"detection": "500ms"})
+    for agent in world.agents.values():
+        agent.kill(world.now, lose_disk=True)
+    world.tick(60)
+    world.members.remove(SHIPPER, world.now)
+    world.members.stream.sealed_by = WEST
+
+    assert_stays_fenced(world)
