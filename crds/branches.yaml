@@ -1394,6 +1394,60 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              standby:
+                description: Only with `spec.standby`.
+                properties:
+                  source:
+                    type: string
+                  sinceMs:
+                    type: integer
+                    format: int64
+                  generation:
+                    description: The generation of the spec when the last look ended.
+                    type: integer
+                    format: int64
+                  lookedMs:
+                    description: When the last look at the stream ended.
+                    type: integer
+                    format: int64
+                  isLookDue:
+                    type: boolean
+                  lookProblem:
+                    type: string
+                  reach:
+                    description: What the last successful look found.
+                    properties:
+                      completeMs:
+                        description: It would have every commit from before this time; 0 if that is unknown.
+                        type: integer
+                        format: int64
+                      hasGap:
+                        description: Later commits are in the stream, but cannot be restored without a new backup.
+                        type: boolean
+                      sealedBy:
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  verificationMs:
+                    description: When the last verification ended.
+                    type: integer
+                    format: int64
+                  verificationProblem:
+                    type: string
+                  cluster:
+                    description: 'The UUID that this lakebase gets: the identifier of the first request to promote it.'
+                    type: string
+                  promotion:
+                    description: The request for which the stream is being sealed.
+                    type: string
+                  promotionMs:
+                    type: integer
+                    format: int64
+                  seal:
+                    description: What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase.
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               borrowing:
                 description: Only with `spec.bootstrap.restore`, once a page server has reported.
                 properties:

@@ -137,6 +137,75 @@ spec:
                     type: object
                 type: object
                 default: {}
+              standby:
+                description: Wait without servers to take over from a lakebase with `backup.stream`. The field stays after `promote`.
+                properties:
+                  from:
+                    description: That lakebase's `backup.to.url`.
+                    maxLength: 1024
+                    pattern: ^(file:///.+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
+                    type: string
+                  endpoint:
+                    maxLength: 1024
+                    pattern: ^(https?://([^\[\]/:@?#\s]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[^@?#\s]*)?)?$
+                    type: string
+                  credentials:
+                    description: As in `bootstrap.restore`, but the keys must be allowed to write.
+                    properties:
+                      secretName:
+                        type: string
+                    required:
+                    - secretName
+                    type: object
+                  certificateAuthority:
+                    description: A Secret of the same namespace.
+                    properties:
+                      secretName:
+                        type: string
+                    required:
+                    - secretName
+                    type: object
+                  kmsKey:
+                    maxLength: 2048
+                    pattern: ^[A-Za-z0-9:/_.-]+$
+                    type: string
+                  of:
+                    description: That lakebase's UUID. Needed only if `from` has the backups of several.
+                    maxLength: 36
+                    pattern: ^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?$
+                    type: string
+                  prove:
+                    description: How often a throw-away PostgreSQL is started from the newest backup, and checked.
+                    enum:
+                    - daily
+                    - weekly
+                    - monthly
+                    - never
+                    type: string
+                    default: weekly
+                  verify:
+                    description: A check of your own, as part of each verification.
+                    properties:
+                      sql:
+                        description: SQL statements. The verification fails if one of them raises an error or returns `false`.
+                        maxLength: 16384
+                        minLength: 1
+                        pattern: ^[^\x00]*$
+                        type: string
+                      database:
+                        description: 'The database that they run in. Empty: that of `bootstrap`, or else `postgres`.'
+                        maxLength: 63
+                        pattern: ^[^\x00]*$
+                        type: string
+                    required:
+                    - sql
+                    type: object
+                required:
+                - from
+                type: object
+                x-kubernetes-validations:
+                - message: 'kmsKey is for s3:// only: leave it out, and give the bucket, the storage account or the disk a default key'
+                  rule: '!has(self.kmsKey) || self.from.startsWith(''s3://'')'
               bootstrap:
                 description: 'The initial contents of the lakebase: one of `initdb`, `import` and `restore`. Read once, when the lakebase
                   is created.'
@@ -2794,6 +2863,60 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              standby:
+                description: Only with `spec.standby`.
+                properties:
+                  source:
+                    type: string
+                  sinceMs:
+                    type: integer
+                    format: int64
+                  generation:
+                    description: The generation of the spec when the last look ended.
+                    type: integer
+                    format: int64
+                  lookedMs:
+                    description: When the last look at the stream ended.
+                    type: integer
+                    format: int64
+                  isLookDue:
+                    type: boolean
+                  lookProblem:
+                    type: string
+                  reach:
+                    description: What the last successful look found.
+                    properties:
+                      completeMs:
+                        description: It would have every commit from before this time; 0 if that is unknown.
+                        type: integer
+                        format: int64
+                      hasGap:
+                        description: Later commits are in the stream, but cannot be restored without a new backup.
+                        type: boolean
+                      sealedBy:
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  verificationMs:
+                    description: When the last verification ended.
+                    type: integer
+                    format: int64
+                  verificationProblem:
+                    type: string
+                  cluster:
+                    description: 'The UUID that this lakebase gets: the identifier of the first request to promote it.'
+                    type: string
+                  promotion:
+                    description: The request for which the stream is being sealed.
+                    type: string
+                  promotionMs:
+                    type: integer
+                    format: int64
+                  seal:
+                    description: What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase.
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               borrowing:
                 description: Only with `spec.bootstrap.restore`, once a page server has reported.
                 properties:
@@ -3723,6 +3846,11 @@ spec:
             == (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.owner) ? oldSelf.spec.bootstrap.restore.owner
             : '''')'
           message: 'spec.bootstrap.restore.owner: it is read once, when the lakebase is made: leave it as it was'
+        - rule: has(self.spec.standby) == has(oldSelf.spec.standby)
+          message: 'spec.standby: it can be neither added nor removed: use `promote`, or make a new lakebase'
+        - rule: '!(has(self.status) && has(self.status.identity) && has(self.spec.standby) && has(oldSelf.spec.standby)) || self.spec.standby.from
+            == oldSelf.spec.standby.from'
+          message: 'spec.standby.from: the standby was promoted: leave it as it was'
     additionalPrinterColumns:
     - name: Phase
       type: string

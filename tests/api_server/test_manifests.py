@@ -163,6 +163,33 @@ def test_source_of_a_restore_is_fixed_once_it_has_succeeded_but_keys_and_backups
         patch({"spec": {"bootstrap": {"restore": {"number": None}}}})
 
 
+def test_standby_stays_one_and_its_source_is_fixed_once_it_is_promoted(namespace: Namespace) -> None:
+    """Without the field, a waiting standby would become an empty database, and a promoted one would lose its backup's keys."""
+    namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(example_manifest("standby.yaml")))
+
+    def patch(changes: object, *options: str) -> None:
+        namespace.kubectl("patch", "lakebase/standby", *options, "--type=merge", "--patch", json.dumps(changes))
+
+    patch({"spec": {"standby": {"from": "s3://corrected"}}})
+    patch({"status": {"identity": {"cluster": "c", "branch": "b"}}}, "--subresource=status")
+
+    with pytest.raises(CommandFailed, match="the standby was promoted"):
+        patch({"spec": {"standby": {"from": "s3://other"}}})
+    with pytest.raises(CommandFailed, match="neither added nor removed"):
+        patch({"spec": {"standby": None}})
+
+
+def test_pod_of_the_shipper_is_admitted_as_restricted(namespace: Namespace) -> None:
+    """It has a template of its own."""
+    wait_for("the account that pods need", lambda: namespace.kubectl("get", "serviceaccount", "default"), 60)
+    to = {"url": "s3://west/demo", "credentials": {"secretName": "west"}, "certificateAuthority": {"secretName": "ca"}}
+    cluster = parse_cluster(example(**{"spec.backup": {"to": to, "stream": True}}))
+    made = objects_of(cluster, namespace.name, Defaults(ENGINE_IMAGE))
+    pods = [found for found in made if found["kind"] == "Pod" and metadata(found)["name"] == "demo-shipper"]
+
+    assert "created" in namespace.kubectl("create", "--dry-run=server", "-f", "-", text=yaml.safe_dump_all(pods))
+
+
 @pytest.mark.parametrize("file", ["backup.yaml", "restore-from-backup.yaml"])
 def test_pods_of_backups_and_restores_are_admitted_as_restricted(namespace: Namespace, file: str) -> None:
     """The namespace enforces the pod security standard `restricted`."""

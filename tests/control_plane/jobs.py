@@ -1,10 +1,11 @@
-"""A model of the one-shot jobs: the import, backups, lookups, verifications and upgrades."""
+"""A model of the one-shot jobs: the import, backups, lookups, verifications, upgrades, and those of a standby."""
 
 import json
 from dataclasses import replace
 
 from control_plane.acceptor import START_LSN, Refused
 from control_plane.page_service import numbers
+from control_plane.shipper import StandbyJob, Stream
 from control_plane.storage import Storage
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.plan.branch_model import MakeBranch, UpgradeJob
@@ -20,9 +21,9 @@ _RUN_MS = 400
 class Jobs:
     """The jobs that the platform knows, and the backups that they have made."""
 
-    def __init__(self, storage: Storage) -> None:
+    def __init__(self, storage: Storage, stream: Stream) -> None:
         """Starts without jobs and backups."""
-        self.storage = storage
+        self.storage, self.stream = storage, stream
         self.by_name: dict[str, ObservedJob] = {}
         self.backups: list[tuple[str, int]] = []
         """The branch and the position of each backup, oldest first."""
@@ -43,6 +44,9 @@ class Jobs:
             if UPGRADE_JOB not in self.by_name:
                 self.by_name[UPGRADE_JOB] = ObservedJob(UPGRADE_JOB, step.asked.branch, JobState.RUNNING)
                 self._converting = now, step.asked
+        elif isinstance(step, StandbyJob):
+            ended = self.stream.carry_out(step)
+            self.by_name.setdefault(ended.name, ended)
         elif name not in self.by_name:
             assert isinstance(step, BackupJob | LookupJob | ProofJob), f"the model does not know {step}"
             main = self.storage.list.main

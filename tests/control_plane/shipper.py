@@ -1,14 +1,25 @@
 """A model of the shipper, and of its stream in the backups' store."""
 
+import json
 import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Self
 
 from control_plane.acceptor import Acceptor
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.stream import ShipperReport
+from lakebase_operator.plan.model import JobState, ObservedJob
+from lakebase_operator.plan.operations.standby.step_types import (
+    STANDBY_JOB,
+    SealJob,
+    StandbyVerificationJob,
+    StreamLookJob,
+)
 from lakebase_operator.resources.member_manifest import Manifest
+
+StandbyJob = StreamLookJob | SealJob | StandbyVerificationJob
 
 _ROUND_MS = 500
 """A shipper first reads the stream after this time, which is longer than the start of a primary."""
@@ -25,6 +36,23 @@ class Stream:
     is_away: bool = False
     is_long: bool = False
     """So much WAL follows the newest backup that another is due."""
+    is_damaged: bool = False
+    is_read_only: bool = False
+
+    def carry_out(self, step: StandbyJob) -> ObservedJob:
+        """Runs a standby's job to its end."""
+        name, message, problem = STANDBY_JOB, "{}", "the store does not answer" if self.is_away else ""
+        match step:
+            case StreamLookJob():
+                found = {"complete_at": format_time(self.complete_ms), "has_gap": False, "sealed_by": self.sealed_by}
+                message = f'"stream":{json.dumps(found)}'
+            case SealJob() if problem or self.is_read_only or self.sealed_by not in (None, step.by):
+                problem = problem or "the seal is refused"
+            case SealJob():
+                self.sealed_by, message = step.by, "the stream continues backup 1; it is sealed"
+            case StandbyVerificationJob():
+                name, problem = "proof", "an object is damaged" if self.is_damaged else problem
+        return ObservedJob(name, step.key, JobState.FAILED if problem else JobState.SUCCEEDED, problem or message)
 
 
 @dataclass

@@ -83,7 +83,7 @@ class World:
         self.site.local_proxy = "127.0.0.1:5432" if has_local_proxy else ""
         self.storage = Storage()
         self.members = members = Members(self.storage, self.id)
-        self.jobs = Jobs(self.storage)
+        self.jobs = Jobs(self.storage, members.stream)
         self.host = Loop(cluster.metadata.name, used_ms=self.now)
         self.branches: dict[str, Loop] = {}
         self.request: Request | None = None

@@ -1,41 +1,100 @@
 """The stream that a manifest declares, and a second region that takes over, with real processes. Directories are the regions."""
 
 import re
-import subprocess
+import shutil
 import time
-import uuid
+from datetime import datetime
 from pathlib import Path
 
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.waiting import wait_for
 
+# The wall clock may be slewed against the monotonic one while the test runs.
+CLOCK_SECONDS = 0.05
 
-def test_stream_has_the_commits_after_the_backup_and_its_seal_fences_the_lakebase(tmp_path: Path) -> None:
-    """Its last commits stay readable in a branch."""
+
+def start_streaming(east: LocalLakebase, url: str) -> None:
+    """Starts the lakebase, and makes a table that only the stream has."""
+    east.change(backup={"to": {"url": url}, "schedule": "0 0 29 2 *", "prove": "never", "stream": True})
+    east.up()
+    east.wait_status("the stream", lambda status: status.holds("Streaming"))
+    with east.connect() as connection:
+        create_table(connection)
+
+
+@pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
+def test_standby_has_all_commits_up_to_the_reported_moment_and_the_source_fences_itself(tmp_path: Path) -> None:
+    """The source is killed under load, and returns after the promotion."""
     url = f"file://{tmp_path}/backups"
-    with LocalLakebase(up=False, replicas=0) as east:
-        east.change(backup={"to": {"url": url}, "schedule": "0 0 29 2 *", "prove": "never", "stream": True})
+    with LocalLakebase(up=False, replicas=0) as east, LocalLakebase(up=False, replicas=0) as west:
+        start_streaming(east, url)
+        dsn, epoch = east.dsn(), time.time() - time.monotonic()
+        with Inserters(lambda: dsn) as inserters:
+            west.change(standby={"from": url, "prove": "never"})
+            assert "standby: no server runs" in west.up().stdout
+            shutil.copytree(east.directory.secrets, west.directory.secrets, dirs_exist_ok=True)
+            assert re.search(r"stream +file://\S+ is \d\.\d s behind", east.command("status").stdout)
+            assert re.search(r"is a standby.*was \d+\.\d s behind", west.command("status").stdout, re.DOTALL)
+            wait_for("200 ids", lambda: inserters.count() >= 200)
+            killed_at = time.monotonic()
+            east.kill_everything()
+
+        said = west.command("promote", "--yes").stdout
+
+        reported = re.search(r"promoted: .*before (\S+)", said)
+        assert reported is not None, said
+        assert "new password" not in said
+        complete_at = datetime.fromisoformat(reported[1]).timestamp() - epoch
+        promised = {it.id for it in inserters.acknowledged() if it.received_at < complete_at - CLOCK_SECONDS}
+        with psycopg.connect(make_conninfo(west.dsn(), password=conninfo_to_dict(dsn)["password"])) as connection:
+            assert set() < promised <= stored_ids(connection)
+            connection.execute("create table written_in_the_west ()")
+        assert killed_at - complete_at < 5
+
         east.up()
-        east.wait_status("the stream", lambda status: status.holds("Streaming"))
+        east.wait_status("the fence", lambda status: status.holds("Fenced"))
+        assert "has taken over" in east.command("fence", "--release", check=False).stderr
+        with pytest.raises(psycopg.OperationalError, match="fenced"):
+            psycopg.connect(dsn)
+
+
+@pytest.mark.soak
+@pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
+def test_standby_verifies_the_stream_and_takes_over_from_a_sleeping_source(tmp_path: Path) -> None:
+    """Nothing is lost, a second standby is refused, and the source does not wake. Its data stays readable in a branch."""
+    url = f"file://{tmp_path}/backups"
+    with LocalLakebase(up=False, replicas=0) as east, LocalLakebase(up=False, replicas=0) as west:
+        start_streaming(east, url)
         dsn = east.dsn()
-        with east.connect() as connection:
-            create_table(connection)
         with Inserters(lambda: dsn) as inserters:
             wait_for("100 ids", lambda: inserters.count() >= 100)
-            assert re.search(r"stream +file://\S+ is \d\.\d s behind", east.command("status").stdout)
-            subprocess.run(
-                ["lakebase", "backup", "stream", "seal", f"--from={url}", f"--by={uuid.uuid4()}"], check=True
-            )
-            east.wait_status("the fence", lambda status: status.holds("Fenced"))
-        assert "A standby has taken over" in east.command("status", check=False).stdout
-        assert "has taken over" in east.command("fence", "--release", check=False).stderr
-        began = time.monotonic()
-        with pytest.raises(psycopg.OperationalError):
+        east.change_compute(sleepAfter="5s")
+        east.up()
+        east.wait_status("the shipper to stop", lambda it: it.is_asleep and it.stream and not it.stream.shipper)
+
+        west.change(
+            standby={"from": url, "verify": {"sql": f"select count(*) >= {inserters.count()} from acknowledged"}}
+        )
+        west.up()
+        verified = west.wait_status("the verification", lambda it: it.standby and it.standby.verification_ms, 240)
+        assert verified.holds("Ready"), verified.summary
+        assert "new password" in west.command("promote", "--dry-run").stdout
+        assert "--yes" in west.command("promote", check=False).stderr
+        west.command("promote", "--yes")
+        with west.connect() as connection:
+            assert inserters.ids() <= stored_ids(connection)
+
+        with LocalLakebase(up=False, replicas=0) as second:
+            second.change(standby={"from": url, "prove": "never"})
+            second.up()
+            assert "has taken over already" in second.command("promote", "--yes", check=False).stderr
+        with pytest.raises(psycopg.OperationalError, match="fenced"):
             psycopg.connect(dsn)
-        assert time.monotonic() - began < 5
+        assert "A standby has taken over" in east.command("status", check=False).stdout
         with east.branch("last").connect() as connection:
             assert inserters.ids() <= stored_ids(connection)

@@ -515,6 +515,27 @@ def play_backups(scene: Scene) -> None:
     scene.operator = lambda asked: {"lastRequest": asked, "backup": {**state, "backups": {"ended": 1}}}
 
 
+def redeclare(scene: Scene, **spec: object) -> None:
+    """Adds to the stored manifest."""
+    document: Object = MANIFEST.model_dump(mode="json", by_alias=True, exclude_unset=True)
+    document["spec"] = {**cast("Object", document["spec"]), **spec}
+    scene.directory.manifest_file.write_text(json.dumps(document))
+    scene.api.write(f"{SHOP}/lakebaseclusters/demo", {"metadata": {}, "spec": document["spec"]})
+
+
+def play_standby(scene: Scene) -> None:
+    """Has the operator look at the stream, and then promote."""
+    redeclare(scene, standby={"from": "s3://west/demo"})
+    state: Object = {"source": "s3://west/demo", "lookedMs": 3400, "reach": {"completeMs": 2000}}
+    waiting: Object = {"phase": "Standby", "identity": None, "standby": state}
+    promoted: Object = {"standby": state, "conditions": [{"type": "Ready", "status": "True", "reason": "Ready"}]}
+    scene.write(**waiting)
+    scene.operator = lambda asked: {
+        "lastRequest": asked,
+        **(promoted if scene.request().kind is RequestKind.PROMOTE else waiting),
+    }
+
+
 def play_restore(scene: Scene) -> None:
     """Has the operator answer the preview, and then restore."""
     answer = {"branch": "present", "lsn": "0/30", "newestLsn": "0/40"}
@@ -755,6 +776,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "switchover": (play_failover, "", "demo-1 is the primary now, in place of demo-0"),
     "failover": (play_failover, "--force", "demo-1 is the primary now, in place of demo-0"),
     "cancel": (lambda scene: scene.request(WAITING), "", "the switchover is withdrawn"),
+    "promote": (play_standby, "--yes", "every commit from before 1970-01-01T00:00:02Z (1.4 s ago)"),
     "fence": (lambda scene: scene.write(**FENCED), "", "fenced: no client can write"),
     "drill": (play_drill, "--seconds 1", "conditional writes: honoured acknowledged commits lost: 0 of"),
     "reshard": (lambda scene: scene.write(shards=[SHARD]), "1", "1 page server serves"),

@@ -17,7 +17,7 @@ from pydantic import (
 )
 from pydantic.config import JsonDict
 
-from lakebase_operator.api.backup import Backup
+from lakebase_operator.api.backup import Backup, VerificationInterval, Verify
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.engine_config import COMPUTE_CACHE_BYTES_MIN, POSTGRES_MAJOR
 from lakebase_operator.api.hba import check_hba
@@ -69,6 +69,8 @@ PERIOD_MS_MAX = 3650 * 86_400_000
 UUID_PATTERN = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 RESTORE_FIXED = {"from": "''", "of": "''", "at": "''", "number": "0", "database": "''", "owner": "''"}
 """The fields of `bootstrap.restore` that cannot change after the restore, each with its empty value in CEL."""
+
+STANDBY_STAYS = "spec.standby: it can be neither added nor removed: use `promote`, or make a new lakebase"
 
 _IDENTIFIER = re.compile(r"[a-z_][a-z0-9_]{0,62}")
 _RESERVED = ("postgres", "template0", "template1")
@@ -288,6 +290,39 @@ class Restore(Model):
         return self
 
 
+class Standby(Model):
+    """Wait without servers to take over from a lakebase with `backup.stream`. The field stays after `promote`."""
+
+    model_config = ConfigDict(json_schema_extra=kms_key_rule("from"))
+
+    source: Url = Field(validation_alias="from", serialization_alias="from")
+    """That lakebase's `backup.to.url`."""
+    endpoint: Endpoint = ""
+    credentials: SecretReference | None = None
+    """As in `bootstrap.restore`, but the keys must be allowed to write."""
+    certificate_authority: SecretReference | None = None
+    kms_key: KmsKey | None = Field(default=None, exclude_if=lambda value: value is None)
+    of: str = Field(default="", pattern=f"^({UUID_PATTERN})?$", max_length=36)
+    """That lakebase's UUID. Needed only if `from` has the backups of several."""
+    prove: VerificationInterval = VerificationInterval.WEEKLY
+    verify: Verify | None = None
+
+    @property
+    def restore(self) -> Restore:
+        """The restore that follows a promotion."""
+        return Restore.model_validate({name: value for name, value in self if name in Restore.model_fields})
+
+    @property
+    def storage(self) -> ObjectStorage:
+        """The store that has the stream."""
+        return self.restore.storage
+
+    @model_validator(mode="after")
+    def _takes_key(self) -> Self:
+        check_kms_key(self.source, self.kms_key)
+        return self
+
+
 class Bootstrap(Model):
     """The initial contents of the lakebase: one of `initdb`, `import` and `restore`. Read once, when the lakebase is created."""
 
@@ -353,6 +388,12 @@ CHANGES = rules(
         "spec.bootstrap.initdb.postInitSQL: it was carried out when the lakebase was made: leave it as it was",
     ),
     *(_stays_after_restore(name, empty) for name, empty in RESTORE_FIXED.items()),
+    ("has(self.spec.standby) == has(oldSelf.spec.standby)", STANDBY_STAYS),
+    (
+        "!(has(self.status) && has(self.status.identity) && has(self.spec.standby) && has(oldSelf.spec.standby)) || "
+        "self.spec.standby.from == oldSelf.spec.standby.from",
+        "spec.standby.from: the standby was promoted: leave it as it was",
+    ),
 )
 """Rules by which the API server compares a changed spec with the status, which says what is in force."""
 
@@ -652,8 +693,10 @@ class ClusterSpec(Model):
     """What the user declares."""
 
     postgres: Postgres = Postgres()
+    standby: Standby | None = Field(default=None, exclude_if=lambda value: value is None)
     bootstrap: Bootstrap = Field(
         default=Bootstrap(initdb=Initdb()),
+        validate_default=True,
         json_schema_extra=rules(
             # `postInitSQL` may be corrected until it has run; a rule in CHANGES refuses changes after that.
             (
@@ -701,6 +744,16 @@ class ClusterSpec(Model):
     """
     deletion_policy: DeletionPolicy = DeletionPolicy.RETAIN
     overlay: Overlay = Overlay()
+
+    @field_validator("bootstrap")
+    @classmethod
+    def _restores_a_standby(cls, value: Bootstrap, info: ValidationInfo) -> Bootstrap:
+        """A standby may have the `bootstrap` of its source, of which only the database and the owner count."""
+        standby: Standby | None = info.data.get("standby")
+        if standby is None:
+            return value
+        login = {"database": value.login[0], "owner": value.login[1]} if value.login else {}
+        return Bootstrap(restore=standby.restore.model_copy(update=login))
 
     @field_validator("roles", "databases")
     @classmethod

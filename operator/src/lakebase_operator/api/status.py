@@ -31,7 +31,7 @@ from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.slot_status import SlotStatus
-from lakebase_operator.api.stream import StreamStatus
+from lakebase_operator.api.stream import StandbyStatus, StreamStatus
 from lakebase_operator.api.survival import Apart, MoveAttempts, Survives
 
 UNSEEN = {"observedGeneration": -1}
@@ -578,6 +578,8 @@ class ClusterStatus(Grants):
     """Only with `spec.backup`."""
     stream: StreamStatus | None = Field(default=None, exclude_if=lambda value: value is None)
     """Only with `spec.backup.stream`, or after a standby has taken over."""
+    standby: StandbyStatus | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Only with `spec.standby`."""
     borrowing: Borrowing | None = None
     """Only with `spec.bootstrap.restore`, once a page server has reported."""
     origin: Origin | None = None

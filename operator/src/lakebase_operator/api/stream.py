@@ -1,11 +1,12 @@
-"""What the shipper of `spec.backup.stream` reports, and what the status keeps of that (`docs/formats/stream.md`)."""
+"""What the shipper of `spec.backup.stream` reports, and what the status keeps of the stream, on both of its sides."""
 
 from dataclasses import dataclass
 
 from lakebase_operator.api.model import OperatorModel
 
 STREAMING = "Streaming"
-"""The type of the stream's condition."""
+"""The type of the stream's condition, on both sides."""
+STANDBY_PHASE = "Standby"
 
 
 class StreamStatus(OperatorModel):
@@ -50,3 +51,45 @@ def sealed_text(by: str) -> str:
         f"the standby {by} has taken over, so this lakebase accepts no writes and makes no backups any more; "
         "commits that did not reach the standby can be read in a branch, or with `export`"
     )
+
+
+class StreamReach(OperatorModel):
+    """How far a restore from the stream would get."""
+
+    complete_ms: int = 0
+    """It would have every commit from before this time; 0 if that is unknown."""
+    has_gap: bool = False
+    """Later commits are in the stream, but cannot be restored without a new backup."""
+    sealed_by: str = ""
+
+
+class StandbyStatus(OperatorModel):
+    """A lakebase with `spec.standby`. Times are Unix times in milliseconds."""
+
+    source: str
+    since_ms: int = 0
+    generation: int = 0
+    """The generation of the spec when the last look ended."""
+    looked_ms: int = 0
+    """When the last look at the stream ended."""
+    is_look_due: bool = False
+    look_problem: str = ""
+    reach: StreamReach | None = None
+    """What the last successful look found."""
+    verification_ms: int = 0
+    """When the last verification ended."""
+    verification_problem: str = ""
+    cluster: str = ""
+    """The UUID that this lakebase gets: the identifier of the first request to promote it."""
+    promotion: str = ""
+    """The request for which the stream is being sealed."""
+    promotion_ms: int = 0
+    seal: str = ""
+    """What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase."""
+
+    @property
+    def lag_ms(self) -> int | None:
+        """How far the stream was behind at the last look, by the clocks of both regions."""
+        if self.reach is None or not self.reach.complete_ms or self.look_problem:
+            return None
+        return max(0, self.looked_ms - self.reach.complete_ms)

@@ -637,6 +637,15 @@ def _operations(on: _Platform) -> list[Verb]:
             "requests:cancel",
             "Cancel a requested switchover, failover, restore, upgrade or backup that has not begun",
         ),
+        on.verb(
+            "promote",
+            "verbs.promote:promote",
+            "Make a standby take over from the lakebase in the other region",
+            option("--dry-run", "", "only show what may be lost"),
+            option("-y --yes", "", "do not ask for confirmation"),
+            _TIMEOUT,
+            branches=False,
+        ),
         on.verb("fence", "verbs.fence:fence", "Stop all writes, until `fence --release`", release, branches=False),
         on.verb(
             "drill",

@@ -304,6 +304,9 @@ class RequestKind(StrEnum):
     VERIFY = "prove"
     WAKE_STORAGE = "wake-storage"
     """Starts sleeping page servers, for a command that asks them itself."""
+    LOOK = "look"
+    """Has a standby read the stream now."""
+    PROMOTE = "promote"
 
 
 RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO, RequestKind.UPGRADE)

@@ -134,7 +134,7 @@ def _is_changing(observed: Observed, plan: Plan) -> bool:
     status = plan.status
     if any(it.is_busy(status) for it in REPORTERS):
         return True
-    is_as_wanted = _is_served(observed, plan) or status.is_fenced or status.phase in ("Expired", "Refused")
+    is_as_wanted = _is_served(observed, plan) or status.is_fenced or status.phase in ("Expired", "Refused", "Standby")
     return bool(plan.steps or plan.waiting) or status.holds("Progressing") or not is_as_wanted
 
 

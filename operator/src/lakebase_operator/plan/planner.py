@@ -19,7 +19,7 @@ from lakebase_operator.plan.branch.lost_page_servers import push_shard_map, reco
 from lakebase_operator.plan.branch.migrations import MIGRATIONS, note_migrations
 from lakebase_operator.plan.branch.preparation import note_prepared
 from lakebase_operator.plan.branch.proxies import POOLERS, keep_proxies
-from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main, find_identity
+from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main
 from lakebase_operator.plan.branch.roles import ROLES, keep_roles
 from lakebase_operator.plan.branch.rollout import roll_out, scale_computes
 from lakebase_operator.plan.branch.shard_maps import adopt_stored_map
@@ -57,6 +57,7 @@ from lakebase_operator.plan.operations.sleep.storage import drive_storage
 from lakebase_operator.plan.operations.standby.sealed import in_effect, notice_seal
 from lakebase_operator.plan.operations.standby.shipping import keep_stream
 from lakebase_operator.plan.operations.standby.status import STREAM
+from lakebase_operator.plan.operations.standby.waiting import end_waiting, find_own_identity, is_waiting, keep_waiting
 
 REPORTERS = (
     BACKUP,
@@ -93,6 +94,9 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
     if host is not None and host.entry is not None and host.entry.state in ENDED and not observed.copy:
         end_branch(draft, host.entry)
         return check(draft.observed, draft.finish())
+    if is_waiting(draft):
+        keep_waiting(draft)
+        return check(draft.observed, draft.finish())
     note_declared_shards(draft)
     if draft.spec.paused and not observed.copy:
         if (request := pending_request(draft, *RequestKind)) and draft.stored.failover is None:
@@ -103,7 +107,7 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
     elif draft.stored.identity is None and host is not None:
         begin_branch(draft, host)
     elif draft.stored.identity is None:
-        find_identity(draft)
+        find_own_identity(draft)
     else:
         _follow_recipes(draft)
     note_history(draft)
@@ -151,6 +155,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield remove_unwanted_job, Kind.MAIN, None
     yield _plan_successor, Kind.MAIN, None
     yield keep_backups, Kind.WITH_STATUS, Work.FOLLOW_BACKUPS
+    yield end_waiting, Kind.MAIN, None
     yield keep_stream, Kind.MAIN, None
     yield drive_storage, Kind.WITH_STATUS, Work.USE_LOG
 

@@ -43,6 +43,8 @@ class ExpectedLine:
     """A regular expression, for Python and for grep."""
     problem: str
     """What it means if the line is missing, for people."""
+    is_report: bool = False
+    """The matches, a line each, are the job's message."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,7 +63,7 @@ class JobDescription:
     has_report: bool = True
     """Adds `--report`. That file is the message of a job that has succeeded; Kubernetes keeps 4 KiB of it."""
     expects: ExpectedLine | None = None
-    """For a quick command that only prints. It gets no further option, and has no report."""
+    """For a quick command that only prints. It gets no further option."""
     certificate_of: str = ""
     """The member whose rights the job needs, to call other members. Adds `--tls-dir` and `--tls-name`."""
     starts_majors: Sequence[int] = ()

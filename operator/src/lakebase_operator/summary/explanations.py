@@ -160,6 +160,17 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         Weight.OUTAGE,
         quotes=False,
     ),
+    "SourceSilent": Explanation(
+        "The stream from the other region has stopped. That lakebase sleeps, is down, or cannot reach the bucket.",
+        "Look at its status. If it is lost, see what a takeover would lose:",
+        "promote --dry-run",
+    ),
+    "StreamUnreadable": Explanation("This standby cannot read the stream, and so could not take over."),
+    "StreamUnsound": Explanation(
+        "The backup or its stream has failed its verification here, so a takeover may fail.",
+        "Remove the cause. The verification is repeated each hour, and after a change of the manifest.",
+    ),
+    "OtherStandbyPromoted": Explanation("Another standby has taken over, so this one never can.", "Delete it."),
     # Pooler, Lakehouse, RolesApplied
     "NoPoolerServes": Explanation("Clients cannot connect through the pooler.", _LOGS, "logs"),
     "MirrorStarting": Explanation("The mirror of tables in the lakehouse is starting.", weight=Weight.WORK),

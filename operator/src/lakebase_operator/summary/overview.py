@@ -10,7 +10,7 @@ from lakebase_operator.api.point_in_time import Time, parse_moment
 from lakebase_operator.api.quantities import size_text, spell_duration
 from lakebase_operator.api.slot_status import SLOTS_VALID
 from lakebase_operator.api.status import FailoverCause
-from lakebase_operator.api.stream import STREAMING
+from lakebase_operator.api.stream import STANDBY_PHASE, STREAMING
 from lakebase_operator.api.survival import FAULT_TOLERANT, Survives
 from lakebase_operator.summary.explanations import Weight
 from lakebase_operator.summary.notices import DOWN, FAILOVER_MS_USUAL, Notice, notices
@@ -40,6 +40,7 @@ _HEALTH = {
     "Unavailable": "is unavailable",
     "Expired": "has expired",
     "Refused": "could not be created",
+    STANDBY_PHASE: "is a standby",
     DOWN: "is stopped",
 }
 """By phase, where that says it all."""
@@ -79,6 +80,8 @@ def summarize(situation: Situation) -> Summary:
     health, weight = _health(situation, found)
     if moment.end:
         return Summary(moment.name, health, weight, "", found, ())
+    if situation.status.phase == STANDBY_PHASE:
+        return Summary(moment.name, health, weight, "", found, (*_waiting(situation, found), *_standby(situation)))
     rows = (
         *_waiting(situation, found),
         *_addresses(situation),
@@ -240,6 +243,17 @@ def _stream(situation: Situation) -> Iterator[Row]:
     lag_ms = situation.measured.lag_ms.get(status.stream.shipper)
     text = "keeps up" if lag_ms is None else f"is {lag_ms / 1000:.1f} s behind"
     yield Row("stream", f"{status.stream.url} {text if status.stream.shipper else 'has every commit'}")
+
+
+def _standby(situation: Situation) -> Iterator[Row]:
+    state, now_ms = situation.status.standby, situation.now_ms
+    if state is None:
+        return
+    if state.lag_ms is not None:
+        yield Row("stream", f"{state.source} was {state.lag_ms / 1000:.1f} s behind {ago(state.looked_ms, now_ms)}")
+    if not state.verification_problem:
+        yield Row("verified", ago(state.verification_ms, now_ms) if state.verification_ms else "never")
+    yield Row("take over", "under way" if state.promotion or state.seal else situation.access.command("promote"))
 
 
 def _branches(situation: Situation, moment: Moment) -> Iterator[Row]:

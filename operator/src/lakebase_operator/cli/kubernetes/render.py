@@ -12,6 +12,7 @@ from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import EnsureMember, Observed, Plan, StoreAnswer, Stored
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, ProofJob
 from lakebase_operator.plan.operations.reshard.phases import even_ranges
+from lakebase_operator.plan.operations.standby.step_types import StreamLookJob
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
@@ -62,8 +63,13 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
     namespace: overrides the manifest's; defaults: the operator's settings.
     """
     owner = Owner(cluster.metadata.name, namespace or cluster.metadata.namespace or "default", _IDS[0])
-    spec, status = cluster.spec, _granted(cluster)
+    spec, standby = cluster.spec, cluster.spec.standby
+    waiting = [] if standby is None else [StreamLookJob(standby, "first")]
+    # A standby is shown with what it gets at its promotion.
+    cluster = cluster.model_copy(update={"spec": spec.model_copy(update={"standby": None})})
+    status = _granted(cluster)
     found = [
+        *(job_pod(cluster, owner, job.describe, defaults) for job in waiting),
         *endpoints(owner, spec.services),
         safekeeper_budget(owner, spec.safekeepers.count),
     ]

@@ -8,6 +8,7 @@ from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import STANDBY_PHASE, STREAMING
 from lakebase_operator.cli.kubernetes.kubectl import read
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget, metrics_call, status_of
 from lakebase_operator.cli.verbs.fence import refusal
@@ -40,7 +41,8 @@ def status(lakebase: KubernetesTarget, *, as_json: bool, watch: bool, verbose: b
         print(json_of(status_of(found)))
     else:
         show(console, render, (ApiFailed,), time.sleep, watch=watch)
-    return 0 if status_of(found).phase in ("Ready", "Asleep") else 1
+    last = status_of(found)
+    return 0 if last.phase in ("Ready", "Asleep") or (last.phase == STANDBY_PHASE and last.holds(STREAMING)) else 1
 
 
 def _situation(lakebase: KubernetesTarget, found: Object, measurements: Measurements, *, wait: bool) -> Situation:

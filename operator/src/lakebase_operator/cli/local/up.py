@@ -15,8 +15,9 @@ from shlex import quote
 
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.allowed_changes import check_change
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import STANDBY_STAYS, LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
+from lakebase_operator.api.stream import STANDBY_PHASE, sealed_text
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.terminal_line import LINE
@@ -192,7 +193,7 @@ def _failed_entries(directory: Directory) -> str:
 
 
 def _follows_manifest(status: ClusterStatus) -> bool:
-    return not status.holds("Fenced") and not status.holds("Paused")
+    return not status.holds("Fenced") and not status.holds("Paused") and status.phase != STANDBY_PHASE
 
 
 def _settings(
@@ -300,7 +301,11 @@ def declare(directory: Directory, declared: LakebaseCluster) -> int:
         if known.spec.bootstrap != declared.spec.bootstrap:
             state = _bootstrap(directory)
             is_made = state.log_created or Job(directory, IMPORT_JOB).failure() is None
+            if known.spec.standby is not None:
+                is_made &= present_status(directory).phase != STANDBY_PHASE
             problems = check_change(known.spec, declared.spec, is_made=is_made, is_declared=state.declared)
+        if (known.spec.standby is None) != (declared.spec.standby is None):
+            problems = [STANDBY_STAYS]
         if problems:
             raise NotReady("\n  ".join(["the manifest makes a change that is not allowed:", *problems]))
         # A new generation has failed entries tried again at once. Their cause may have been mended with SQL.
@@ -413,7 +418,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         status = stored.status if stored is not None else ClusterStatus()
         # The status may predate a kill of all processes, so the endpoint is probed too.
         is_current = status.observed_generation >= generation and daemons_run(directory)
-        is_usable = status.holds("Fenced") or _is_available(directory, status)
+        is_usable = status.holds("Fenced") or _has_looked(status) or _is_available(directory, status)
         missing = _missing(directory, status) if is_usable and _follows_manifest(status) else ()
         if (
             is_current
@@ -451,6 +456,12 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
             time.sleep(_POLL_SECONDS)
             if read_status(directory) is not stored:
                 break
+
+
+def _has_looked(status: ClusterStatus) -> bool:
+    """Whether this is a waiting standby that has read the stream with its present manifest, or has failed to."""
+    state = status.standby
+    return status.phase == STANDBY_PHASE and state is not None and state.generation == status.observed_generation
 
 
 def _missing(directory: Directory, status: ClusterStatus) -> tuple[str, ...]:
@@ -594,8 +605,14 @@ def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_th
 def print_how_to_connect(directory: Directory) -> None:
     """Prints how to connect."""
     status = present_status(directory)
+    if status.phase == STANDBY_PHASE:
+        print(f"  standby: no server runs until `{directory.command('promote')}`")
+        if status.summary:
+            print(f"  warning: {status.summary}")
+        return
     if status.holds("Fenced"):
-        print(f"  fenced: no client can write until `{directory.command('fence --release')}`")
+        release = f"no client can write until `{directory.command('fence --release')}`"
+        print(f"  fenced: {sealed_text(status.sealed_by) if status.sealed_by else release}")
         return
     option = invocation.dir_option(directory.root)
     print(f"  available: {'asleep until a client connects' if status.is_asleep else f'{status.primary} is primary'}")

@@ -19,6 +19,9 @@ def first_start(draft: Draft) -> FirstStart | None:
     identity, lender = draft.identity, draft.lender
     if not draft.needs_preparation or draft.stored.bootstrap.declared:
         return None
+    if draft.kind is Kind.MAIN and draft.spec.standby is not None:
+        # It takes the place of its original, so passwords and scheduled jobs stay.
+        return FirstStart(StartKind.RESTORE, identity.branch)
     if draft.kind is not Kind.SUCCESSOR or lender.restore is None:
         roles = tuple(role.name for role in draft.spec.roles if role.password_secret is not None)
         is_from_backup = draft.spec.bootstrap.restore is not None

@@ -88,9 +88,9 @@ class Jobs:
         own_key = cluster.spec.object_storage.kms_key if asked.own_store is Access.WRITE else None
         environment = {**job_environment(asked.backup_store, own_key), **(asked.variables or {})}
         if asked.expects is not None:
-            if not re.search(asked.expects.pattern, await run(command, environment), re.MULTILINE):
+            if not (found := re.findall(asked.expects.pattern, await run(command, environment), re.MULTILINE)):
                 raise ProgramFailed(asked.expects.problem)
-            return ""
+            return "\n".join(found) if asked.expects.is_report else ""
         for major in asked.converts_majors:
             self._programs_of(major)
         await self._make_scratch(job)

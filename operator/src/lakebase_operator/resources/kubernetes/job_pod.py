@@ -77,7 +77,9 @@ def _command(job: JobDescription, *, copies_engine: bool) -> tuple[str, list[str
     """Returns the container's script and its arguments."""
     arguments = list(job.arguments)
     if job.expects is not None:
-        return f'lakebase "$@" | grep {shlex.quote(job.expects.pattern)}', arguments
+        pattern = shlex.quote(job.expects.pattern)
+        search = f"-o {pattern} >/dev/termination-log" if job.expects.is_report else pattern
+        return f'lakebase "$@" | grep {search}', arguments
     script, options = _USE_COPIES if copies_engine else "", f"--scratch {SCRATCH}"
     if job.starts_majors:
         arguments += [f"--postgres-bin={PodSite.postgres_bin_dir(major)}" for major in job.starts_majors]

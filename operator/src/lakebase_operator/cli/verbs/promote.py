@@ -1,0 +1,105 @@
+"""`promote` on both platforms: shows what may be lost, asks, and waits until the standby accepts writes."""
+
+import uuid
+from collections.abc import Callable, Iterator
+
+from lakebase_operator.api.point_in_time import format_time
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import STANDBY_PHASE, StandbyStatus
+from lakebase_operator.cli.person import ANSWER_SECONDS, Person
+from lakebase_operator.cli.requests import follow, submit, withdraw
+from lakebase_operator.cli.target import Target, only_lakebase
+from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.platform.scram_verifiers import NoPassword
+from lakebase_operator.platform.user_messages import CommandFailed
+
+_LIVE_MS_MAX = 30_000
+"""A source whose stream was no further behind probably still runs."""
+
+
+def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeout: float) -> None:
+    """Raises: CommandFailed."""
+    lakebase.check_running()
+    only_lakebase(lakebase, "promote")
+    if lakebase.accepted_spec().standby is None:
+        raise CommandFailed(f"{lakebase.name} has no spec.standby: to make a replica the primary, use `switchover`")
+    status = lakebase.read_status()
+    if status.identity is not None or (status.standby is not None and status.standby.seal):
+        raise CommandFailed(f"{lakebase.name} was promoted already: see `{lakebase.command('status')}`")
+    state = _ask(lakebase, person, RequestKind.LOOK, timeout, _has_looked).standby
+    assert state is not None, "the standby has just looked"
+    if not state.seal:
+        for line in (*_losses(state), *_logins(lakebase)):
+            person.tell(line)
+        if dry_run:
+            return
+        if not yes:
+            person.confirm(
+                f"Promote {lakebase.name}? The source will never accept writes again once it learns of this."
+            )
+        state = _ask(lakebase, person, RequestKind.PROMOTE, timeout, _serves).standby or state
+        person.tell(f"promoted: {lakebase.name} accepts writes; {state.seal}")
+    else:
+        person.tell(f"an earlier promotion has succeeded after all: see `{lakebase.command('status')}`")
+
+
+def _has_looked(status: ClusterStatus) -> bool:
+    return status.standby is not None and not status.standby.is_look_due
+
+
+def _serves(status: ClusterStatus) -> bool:
+    return status.phase != STANDBY_PHASE and status.holds("Ready")
+
+
+def _ask(
+    lakebase: Target, person: Person, kind: RequestKind, timeout: float, is_done: Callable[[ClusterStatus], bool]
+) -> ClusterStatus:
+    request, began = Request(str(uuid.uuid4()), kind, asked_ms=person.now_ms()), person.seconds()
+    submit(lakebase, person, request)
+    for status, is_taken in follow(lakebase, person, request):
+        if status.refusal is not None and status.refusal.request == request.id:
+            raise CommandFailed(f"{lakebase.name} was not promoted: {status.refusal.problem}")
+        if failed := status.reason("ImportFailed"):
+            raise CommandFailed(f"the stream is sealed, but the restore has failed: {failed.message}")
+        if is_taken and is_done(status):
+            return status
+        if not is_taken and person.seconds() - began > ANSWER_SECONDS and withdraw(lakebase, person, request):
+            raise CommandFailed("nothing was changed, since the operator has not answered: check that it is running")
+        step = "reading the stream" if kind is RequestKind.LOOK else "sealing the stream, and starting from it"
+        doing = next(iter(status.waiting), step)
+        if person.seconds() - began > timeout:
+            after = "nothing was changed" if kind is RequestKind.LOOK else "the promotion continues in the background"
+            raise CommandFailed(f"not done within --timeout, and {after}: {doing}")
+        person.progress(doing)
+    raise AssertionError("`follow` has no end")
+
+
+def _losses(state: StandbyStatus) -> Iterator[str]:
+    """Raises: CommandFailed if no promotion can succeed."""
+    if state.look_problem or (reach := state.reach) is None:
+        raise CommandFailed(f"nothing was changed, since the stream cannot be read: {state.look_problem}")
+    if reach.sealed_by:
+        raise CommandFailed(f"another standby, {reach.sealed_by}, has taken over already")
+    if state.lag_ms is None:
+        yield f"it is unknown which commits {state.source} lacks"
+    else:
+        since = f"{format_time(reach.complete_ms)} ({state.lag_ms / 1000:.1f} s ago)"
+        yield f"{state.source} has every commit from before {since}; later ones may be lost"
+    if reach.has_gap:
+        yield "the stream has a gap, or the source was restored or upgraded since its last backup: you get the state before that"
+    if state.verification_problem:
+        yield f"the last verification has failed: {state.verification_problem}"
+    if state.lag_ms is not None and state.lag_ms < _LIVE_MS_MAX:
+        yield "the source may still be running: to lose nothing, stop its clients first"
+    else:
+        yield "a source that cannot reach that bucket goes on accepting writes: keep its clients away"
+
+
+def _logins(lakebase: Target) -> Iterator[str]:
+    spec = lakebase.accepted_spec()
+    try:
+        lakebase.login()
+    except (CommandFailed, NoPassword):
+        yield "the application's user will get a new password, since the source's was not copied here (docs/guides/standby.md)"
+    if spec.certificate_authority is None:
+        yield "clients that verify the server's certificate will need this lakebase's ca.crt"

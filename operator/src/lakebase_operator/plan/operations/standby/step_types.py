@@ -1,0 +1,82 @@
+"""The jobs of a standby. They have only the keys to the backups' store."""
+
+from dataclasses import dataclass
+
+from lakebase_operator.api.backup import Backup, BackupStorage
+from lakebase_operator.api.cluster import Declared, Standby
+from lakebase_operator.api.majors import MAJORS
+from lakebase_operator.plan.job_model import RunJob
+from lakebase_operator.resources.backup import VERIFICATION_JOB, verification_arguments
+from lakebase_operator.resources.job import ExpectedLine, JobDescription, JobSite, Priority
+
+STANDBY_JOB = "standby"
+
+
+@dataclass(frozen=True)
+class StreamLookJob(RunJob):
+    """`lakebase backup list`. Its message has the stream of each lakebase that it finds (`docs/formats/stream.md`)."""
+
+    standby: Standby
+    key: str
+
+    def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
+        """The whole list may be longer than a pod's message."""
+        return JobDescription(
+            name=STANDBY_JOB,
+            key=self.key,
+            arguments=["backup", "list", *_source(self.standby), "--json"],
+            backup_store=self.standby.storage,
+            expects=ExpectedLine('"stream":{[^}]*}', no_stream(self.standby), is_report=True),
+        )
+
+
+@dataclass(frozen=True)
+class SealJob(RunJob):
+    """`lakebase backup stream seal`. It may be repeated for the same lakebase, and is refused for any other."""
+
+    standby: Standby
+    key: str
+    by: str
+
+    def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
+        """Its message says what the sealed stream has."""
+        return JobDescription(
+            name=STANDBY_JOB,
+            key=self.key,
+            arguments=["backup", "stream", "seal", *_source(self.standby), f"--by={self.by}"],
+            backup_store=self.standby.storage,
+            expects=ExpectedLine(f".*sealed.*{self.by}.*", "the seal was not confirmed", is_report=True),
+        )
+
+
+@dataclass(frozen=True)
+class StandbyVerificationJob(RunJob):
+    """`lakebase backup prove` of the newest backup and its stream, with the standby's image and parameters."""
+
+    standby: Standby
+    key: str
+
+    def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
+        """The source may be upgraded at any time, so the job gets all majors."""
+        standby = self.standby
+        backup = Backup(to=BackupStorage(url=standby.source), verify=standby.verify)
+        arguments = verification_arguments(backup, cluster.spec, standby.of, (1, 1), where.sql_file)
+        return JobDescription(
+            name=VERIFICATION_JOB,
+            key=self.key,
+            arguments=[it for it in arguments if it != "--of="],
+            backup_store=standby.storage,
+            starts_majors=MAJORS,
+            sql="" if standby.verify is None else standby.verify.sql,
+            priority=Priority.LOW,
+            scratch_size="6Gi",  # Its caches take 3 GiB, and it replays up to 1 GiB of WAL.
+        )
+
+
+def no_stream(standby: Standby) -> str:
+    """What a look says that has found no stream."""
+    return f"{standby.source} has no backup with a stream: set backup.stream in the lakebase that is backed up there"
+
+
+def _source(standby: Standby) -> list[str]:
+    return [f"--from={standby.source}", *([f"--of={standby.of}"] if standby.of else [])]

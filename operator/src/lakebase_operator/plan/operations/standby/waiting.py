@@ -1,0 +1,226 @@
+"""Plans a standby until it has sealed the stream. It has no identity and no member until then, only jobs.
+
+After the seal it begins like any lakebase that is restored from a backup. The seal in the stream outranks the status: a look that
+finds this lakebase's UUID there completes the promotion, also after a lost status or a lost answer.
+"""
+
+import re
+from dataclasses import replace
+
+from pydantic import BaseModel, ValidationError
+
+from lakebase_operator.api.backup import DAY_MS, VerificationInterval
+from lakebase_operator.api.cluster import UUID_PATTERN, Standby
+from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
+from lakebase_operator.api.status import Refusal
+from lakebase_operator.api.stream import StandbyStatus, StreamReach
+from lakebase_operator.plan.branch.rebuild_status import find_identity
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
+from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pending_request, refuse
+from lakebase_operator.plan.model import JobState, ObservedJob, RemoveJob, Request, RequestKind, Result
+from lakebase_operator.plan.operations.standby.standby_status import describe_standby
+from lakebase_operator.plan.operations.standby.step_types import (
+    STANDBY_JOB,
+    SealJob,
+    StandbyVerificationJob,
+    StreamLookJob,
+    no_stream,
+)
+from lakebase_operator.resources.backup import VERIFICATION_JOB
+
+LOOK_MS = 60_000
+JOB_MS_MAX = 300_000
+"""After this time a look is begun anew, and a seal is given up."""
+VERIFICATION_RETRY_MS = 3_600_000
+_VERIFICATION_MS_MAX = 7 * DAY_MS
+"""After this time a verification is begun anew."""
+_VERIFICATION_DAYS = {VerificationInterval.DAILY: 1, VerificationInterval.WEEKLY: 7, VerificationInterval.MONTHLY: 28}
+
+
+class _Stream(BaseModel, defer_build=True):
+    complete_at: str | None
+    has_gap: bool
+    sealed_by: str | None
+
+
+def is_waiting(draft: Draft) -> bool:
+    """Whether this is a standby that is not known to be promoted. Members that run show that only its status was lost."""
+    stored, observed = draft.stored, draft.observed
+    if draft.kind is not Kind.MAIN or draft.spec.standby is None or stored.identity is not None or observed.copy:
+        return False
+    has_members = any(it.running and not it.leaving for it in observed.members.values())
+    return not has_members and not (stored.standby is not None and stored.standby.seal)
+
+
+def keep_waiting(draft: Draft) -> None:
+    """Looks at the stream, verifies it, and seals it on request."""
+    declared, state = draft.spec.standby, draft.stored.standby
+    assert declared is not None, "only a standby waits"
+    if state is None or state.source != declared.source:
+        state = StandbyStatus(source=declared.source, since_ms=draft.observed.now_ms)
+    if state == draft.stored.standby and not draft.spec.paused:
+        state = _follow_seal(draft, declared, state) if state.promotion else _follow_look(draft, declared, state)
+        state = _follow_verification(draft, declared, state)
+    if request := pending_request(draft, *RequestKind):
+        # A request that has sealed the stream before its status was lost is done.
+        if state.seal and request.id == state.cluster:
+            draft.note(last_request=request.id)
+        else:
+            state = _take_up(draft, state, request)
+    draft.note(standby=state)
+    describe_standby(draft, state)
+
+
+def find_own_identity(draft: Draft) -> None:
+    """Like `find_identity`, but a promoted standby begins with the UUID that is in its seal."""
+    state = draft.stored.standby
+    if state is None or not state.seal:
+        find_identity(draft)
+        return
+    draft.observed = replace(draft.observed, fresh_ids=(state.cluster, *draft.observed.fresh_ids[1:]))
+    find_identity(draft)
+    # A new lakebase has handled no request, but this one has that of its promotion.
+    draft.note(last_request=draft.status.last_request or draft.stored.last_request)
+
+
+def end_waiting(draft: Draft, _log: Log) -> None:
+    """Refuses a late request, and removes the job that has sealed the stream. `keep_backups` removes a verification."""
+    if request := pending_request(draft, RequestKind.LOOK, RequestKind.PROMOTE):
+        refuse(draft, request, "this lakebase is no waiting standby")
+    if STANDBY_JOB in draft.observed.jobs:
+        draft.do(RemoveJob(STANDBY_JOB))
+
+
+def _take_up(draft: Draft, state: StandbyStatus, request: Request) -> StandbyStatus:
+    is_look = request.kind is RequestKind.LOOK
+    if draft.spec.paused:
+        why = "the lakebase is paused: set spec.paused to false first"
+    elif not is_look and request.kind is not RequestKind.PROMOTE:
+        why = "this is a standby, which has no database until it is promoted"
+    elif state.promotion or state.seal:
+        why = "the promotion is under way"
+    elif is_look:
+        draft.note(last_request=request.id)
+        return state.but(is_look_due=True)
+    elif not state.looked_ms:
+        # The status may have been lost after this request has sealed the stream.
+        return state
+    elif not (why := _obstacle(draft, state, request)):
+        draft.note(last_request=request.id)
+        draft.event("PromotionStarted", f"the stream in {state.source} is being sealed")
+        return state.but(cluster=state.cluster or request.id, promotion=request.id, promotion_ms=draft.observed.now_ms)
+    refuse(draft, request, why)
+    return state
+
+
+def _obstacle(draft: Draft, state: StandbyStatus, request: Request) -> str:
+    if request.mistake or re.fullmatch(UUID_PATTERN, request.id) is None:
+        return request.mistake or "the request's id must be a UUID"
+    if request.asked_ms < draft.observed.now_ms - REQUEST_MS_MAX:
+        return "the request is older than five minutes: ask again"
+    if state.reach is not None and state.reach.sealed_by:
+        return f"another standby, {state.reach.sealed_by}, has taken over already"
+    if draft.observed.identity_hint or draft.observed.members:
+        return "data of an earlier lakebase with this name is still here: give the standby another name"
+    return ""
+
+
+def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
+    observed, age_ms = draft.observed, draft.since_ms(state.looked_ms or state.since_ms)
+    is_due = state.is_look_due or age_ms >= LOOK_MS or not state.looked_ms or state.generation != observed.generation
+    key = f"look-{state.looked_ms}-{observed.generation}-{age_ms // JOB_MS_MAX}"
+    job = _follow(draft, STANDBY_JOB, StreamLookJob(declared, key) if is_due else None)
+    if job is None:
+        return state
+    looked_ms = max(observed.now_ms - job.ended_ms, 1)
+    state = state.but(looked_ms=looked_ms, generation=observed.generation, is_look_due=False)
+    if job.state is JobState.FAILED:
+        # In a pod, a list without a stream fails without a word.
+        is_silent = not job.message or job.message.startswith("exit status")
+        return state.but(look_problem=no_stream(declared) if is_silent else job.message[:REASON_CHARACTERS])
+    try:
+        state = state.but(look_problem="", reach=_reach(job.message))
+    except ValueError as error:
+        return state.but(look_problem=str(error)[:REASON_CHARACTERS])
+    by = state.reach.sealed_by if state.reach else ""
+    asked = observed.request.id if observed.request and observed.request.kind is RequestKind.PROMOTE else ""
+    if not by or by not in (state.cluster, observed.identity_hint, asked):
+        return state
+    complete_ms = state.reach.complete_ms if state.reach else 0
+    seal = f"the stream has all commits before {format_time(complete_ms)}" if complete_ms else "the stream is sealed"
+    return _sealed(draft, state.but(cluster=by), seal)
+
+
+def _reach(message: str) -> StreamReach:
+    """Raises: ValueError, for people."""
+    first, *others = message.splitlines() or [""]
+    if others:
+        raise ValueError("several lakebases stream to that URL: name one in spec.standby.of")
+    try:
+        found = _Stream.model_validate_json(first.removeprefix('"stream":'))
+    except ValidationError as error:
+        raise ValueError(f"the job's report is unreadable: {message!r}") from error
+    time = parse_moment(found.complete_at) if found.complete_at else None
+    complete_ms = time.unix_ms if isinstance(time, Time) else 0
+    return StreamReach(complete_ms=complete_ms, has_gap=found.has_gap, sealed_by=found.sealed_by or "")
+
+
+def _follow_seal(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
+    job = _follow(draft, STANDBY_JOB, SealJob(declared, f"seal-{state.promotion}", state.cluster))
+    if job is not None and job.state is JobState.SUCCEEDED:
+        return _sealed(draft, state, job.message.partition("; it is sealed")[0][:REASON_CHARACTERS] or "it is sealed")
+    if job is None and draft.since_ms(state.promotion_ms) < JOB_MS_MAX:
+        return state
+    # Not tried again: a promotion that succeeded hours later would be a surprise. The look tells whether the seal has arrived.
+    why = f"the stream could not be sealed: {job.message if job else 'the job did not end'}"[:REASON_CHARACTERS]
+    draft.note(refusal=Refusal(request=state.promotion, problem=why))
+    draft.event(REFUSED, f"promote: {why}", warning=True)
+    return state.but(promotion="", is_look_due=True)
+
+
+def _sealed(draft: Draft, state: StandbyStatus, seal: str) -> StandbyStatus:
+    draft.grant(standby=state.but(seal=seal, promotion=""))
+    draft.event("Promoted", f"this lakebase takes over: {seal}")
+    return state.but(seal=seal, promotion="")
+
+
+def _follow_verification(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
+    if declared.prove is VerificationInterval.NEVER:
+        _follow(draft, VERIFICATION_JOB, None)
+        return state.but(verification_problem="")
+    if state.verification_problem and draft.stored.observed_generation != draft.observed.generation:
+        # The new manifest may have the cure.
+        return state.but(verification_ms=0, verification_problem="")
+    age_ms = draft.since_ms(state.verification_ms or state.since_ms)
+    pause_ms = VERIFICATION_RETRY_MS if state.verification_problem else _VERIFICATION_DAYS[declared.prove] * DAY_MS
+    overdue_ms = age_ms - pause_ms if state.verification_ms else age_ms
+    # A promotion needs the processors and the quota.
+    is_due = overdue_ms >= 0 and state.reach is not None and not state.promotion
+    key = f"verify-{state.verification_ms}-{draft.observed.generation}-{overdue_ms // _VERIFICATION_MS_MAX}"
+    job = _follow(draft, VERIFICATION_JOB, StandbyVerificationJob(declared, key) if is_due else None)
+    if job is None:
+        return state
+    problem = (job.message or "the job failed without a message") if job.state is JobState.FAILED else ""
+    draft.event("ProofFailed" if problem else "BackupProven", problem or "the stream is sound", warning=bool(problem))
+    return state.but(verification_ms=draft.observed.now_ms, verification_problem=problem[:REASON_CHARACTERS])
+
+
+def _follow(
+    draft: Draft, name: str, step: StreamLookJob | SealJob | StandbyVerificationJob | None
+) -> ObservedJob | None:
+    """Makes `step` the only run of this job, or with None removes the job. Returns the run once it has ended by itself."""
+    job = draft.observed.jobs.get(name)
+    if job is None:
+        if step is not None:
+            draft.do(step)
+            for outcome in draft.outcomes_of(step):
+                if outcome.result is Result.REFUSED:
+                    draft.wait(f"the job {name} cannot be started: {outcome.message}")
+        return None
+    if step is None or job.key != step.key or job.is_interrupted or job.is_evicted:
+        draft.do(RemoveJob(name))
+        return None
+    if job.state is JobState.RUNNING and job.message:
+        draft.wait(f"the job {name} waits: {job.message}")
+    return None if job.state is JobState.RUNNING else job
