@@ -30,7 +30,7 @@ def end_job(namespace: Namespace, word: str, message: str) -> str:
 @pytest.mark.usefixtures("operator")
 def test_standby_has_only_jobs_until_the_plugin_has_promoted_it(namespace: Namespace) -> None:
     """The lakebase then begins under the UUID that the seal has."""
-    stream = {"complete_at": datetime.now(UTC).isoformat(), "has_gap": False, "sealed_by": None}
+    stream = {"complete_at": datetime.now(UTC).isoformat(), "has_gap": False, "is_ended": False, "sealed_by": None}
     looked = f'"stream":{json.dumps(stream)}\n'
     lakebase = Lakebase(namespace, standby={"from": "s3://west/demo", "prove": "never"})
     end_job(namespace, "list", looked)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from control_plane.acceptor import START_LSN, Refused
 from control_plane.page_service import numbers
-from control_plane.shipper import StandbyJob, Stream
+from control_plane.shipper import Stream
 from control_plane.storage import Storage
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.plan.branch_model import MakeBranch, UpgradeJob
@@ -13,6 +13,7 @@ from lakebase_operator.plan.cluster.branch_point import even_shards
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, RemoveJob
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
+from lakebase_operator.plan.operations.standby.step_types import StreamJob
 from lakebase_operator.resources.upgrade import UPGRADE_JOB, Conversion
 
 _RUN_MS = 400
@@ -44,7 +45,7 @@ class Jobs:
             if UPGRADE_JOB not in self.by_name:
                 self.by_name[UPGRADE_JOB] = ObservedJob(UPGRADE_JOB, step.asked.branch, JobState.RUNNING)
                 self._converting = now, step.asked
-        elif isinstance(step, StandbyJob):
+        elif isinstance(step, StreamJob):
             ended = self.stream.carry_out(step)
             self.by_name.setdefault(ended.name, ended)
         elif name not in self.by_name:

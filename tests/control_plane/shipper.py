@@ -8,18 +8,19 @@ from typing import Self
 
 from control_plane.acceptor import Acceptor
 from lakebase_operator.api.point_in_time import format_time
-from lakebase_operator.api.quantities import Lsn, format_lsn
+from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.stream import ShipperReport
 from lakebase_operator.plan.model import JobState, ObservedJob
 from lakebase_operator.plan.operations.standby.step_types import (
     STANDBY_JOB,
+    CancelEndJob,
+    EndStreamJob,
     SealJob,
     StandbyVerificationJob,
+    StreamJob,
     StreamLookJob,
 )
 from lakebase_operator.resources.member_manifest import Manifest
-
-StandbyJob = StreamLookJob | SealJob | StandbyVerificationJob
 
 _ROUND_MS = 500
 """A shipper first reads the stream after this time, which is longer than the start of a primary."""
@@ -38,16 +39,26 @@ class Stream:
     """So much WAL follows the newest backup that another is due."""
     is_damaged: bool = False
     is_read_only: bool = False
+    is_ended: bool = False
+    handover: int = 0
 
-    def carry_out(self, step: StandbyJob) -> ObservedJob:
+    def carry_out(self, step: StreamJob) -> ObservedJob:
         """Runs a standby's job to its end."""
         name, message, problem = STANDBY_JOB, "{}", "the store does not answer" if self.is_away else ""
         match step:
             case StreamLookJob():
                 found = {"complete_at": format_time(self.complete_ms), "has_gap": False, "sealed_by": self.sealed_by}
-                message = f'"stream":{json.dumps(found)}'
+                message = f'"stream":{json.dumps(dict(found, is_ended=self.is_ended))}'
             case SealJob() if problem or self.is_read_only or self.sealed_by not in (None, step.by):
                 problem = problem or "the seal is refused"
+            case SealJob() if step.is_planned and not self.is_ended:
+                problem = "the log has not ended"
+            case EndStreamJob() | CancelEndJob() if problem or self.is_read_only or self.sealed_by:
+                problem = problem or "it is refused"
+            case EndStreamJob() if self.lsn != parse_lsn(step.lsn) or step.number <= self.handover:
+                problem = "the stream does not end there"
+            case EndStreamJob() | CancelEndJob():
+                self.is_ended, self.handover = isinstance(step, EndStreamJob), step.number
             case SealJob():
                 self.sealed_by, message = step.by, "the stream continues backup 1; it is sealed"
             case StandbyVerificationJob():
@@ -77,8 +88,8 @@ class Shipper:
         self.commit_lsn = max((it.commit for it in serving), default=self.commit_lsn)
         if stream.is_away or now - self.since_ms < _ROUND_MS:
             return
-        self.state = "sealed" if stream.sealed_by else "shipping"
-        if not stream.sealed_by and 2 * len(serving) > len(self.safekeepers):
+        self.state = "sealed" if stream.sealed_by else "ended" if stream.is_ended else "shipping"
+        if self.state == "shipping" and 2 * len(serving) > len(self.safekeepers):
             stream.branch, stream.lsn, stream.complete_ms = self.branch, self.commit_lsn, now
 
     def report(self, stream: Stream, backups: Sequence[tuple[str, int]], now: int) -> ShipperReport:
@@ -95,6 +106,7 @@ class Shipper:
             lag_bytes=self.commit_lsn - stream.lsn,
             lag_ms=now - stream.complete_ms,
             backup_due=due,
+            handover=stream.handover,
             sealed_by=stream.sealed_by if self.state == "sealed" else None,
             trouble=trouble,
         )

@@ -3,6 +3,7 @@
 import re
 import shutil
 import time
+from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
 
@@ -97,4 +98,32 @@ def test_standby_verifies_the_stream_and_takes_over_from_a_sleeping_source(tmp_p
             psycopg.connect(dsn)
         assert "A standby has taken over" in east.command("status", check=False).stdout
         with east.branch("last").connect() as connection:
+            assert inserters.ids() <= stored_ids(connection)
+
+
+@pytest.mark.soak
+@pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
+def test_planned_moves_there_and_back_under_load_lose_nothing(tmp_path: Path) -> None:
+    """The first handover is cancelled once."""
+    urls = [f"file://{tmp_path}/{name}" for name in ("west", "east")]
+    with ExitStack() as stack:
+        first, second, third = (stack.enter_context(LocalLakebase(up=False, replicas=0)) for _ in range(3))
+        start_streaming(first, urls[0])
+        first.command("handover", "--yes")
+        first.command("handover", "--cancel")
+        second.change(backup={"to": {"url": urls[1]}, "prove": "never", "stream": True})
+        dsns = [first.dsn()]
+        with Inserters(lambda: dsns[-1]) as inserters:
+            for source, standby, url in ((first, second, urls[0]), (second, third, urls[1])):
+                source.wait_status("the stream", lambda status: status.holds("Streaming"), 120)
+                standby.change(standby={"from": url, "prove": "never"})
+                standby.up()
+                since = time.monotonic()
+                wait_for("100 more ids", lambda since=since: len(inserters.sent_after(since)) >= 100)
+                source.command("handover", "--yes")
+                assert "no commit is lost" in standby.command("promote", "--yes").stdout
+                dsns.append(standby.dsn())
+                assert "has taken over" in source.command("handover", "--cancel", check=False).stderr
+                source.command("down")
+        with third.connect() as connection:
             assert inserters.ids() <= stored_ids(connection)

@@ -1392,6 +1392,34 @@ spec:
                   sealedBy:
                     description: UUID of the lakebase that has taken over. This one is then fenced for good, whatever its manifest says.
                     type: string
+                  handover:
+                    description: A planned move that the standby has not completed yet.
+                    properties:
+                      phase:
+                        description: The current phase of a planned move, at its source. There is no primary in any of them.
+                        type: string
+                      number:
+                        type: integer
+                        format: int64
+                      request:
+                        type: string
+                      oldPrimary:
+                        type: string
+                      sinceMs:
+                        description: When it began, or when its cancellation was last tried.
+                        type: integer
+                        format: int64
+                      endOfLog:
+                        type: string
+                      problem:
+                        description: Why it is being cancelled.
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  cancelled:
+                    description: The number of the last handover that was cancelled.
+                    type: integer
+                    format: int64
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               standby:
@@ -1424,6 +1452,9 @@ spec:
                       hasGap:
                         description: Later commits are in the stream, but cannot be restored without a new backup.
                         type: boolean
+                      isEnded:
+                        description: The source has handed over, so the stream has all of its commits.
+                        type: boolean
                       sealedBy:
                         type: string
                     type: object
@@ -1443,6 +1474,8 @@ spec:
                   promotionMs:
                     type: integer
                     format: int64
+                  isPlanned:
+                    type: boolean
                   seal:
                     description: What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase.
                     type: string

@@ -536,6 +536,15 @@ def play_standby(scene: Scene) -> None:
     }
 
 
+def play_handover(scene: Scene) -> None:
+    """Has the operator make a backup, and then end the stream."""
+    play_backups(scene)
+    back_up = scene.operator
+    scene.write(backup=STORE, stream=STORE)
+    ended = {**STORE, "handover": {"phase": "ended", "number": 1}}
+    scene.operator = lambda asked: {**back_up(asked), "stream": ended}
+
+
 def play_restore(scene: Scene) -> None:
     """Has the operator answer the preview, and then restore."""
     answer = {"branch": "present", "lsn": "0/30", "newestLsn": "0/40"}
@@ -777,6 +786,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "failover": (play_failover, "--force", "demo-1 is the primary now, in place of demo-0"),
     "cancel": (lambda scene: scene.request(WAITING), "", "the switchover is withdrawn"),
     "promote": (play_standby, "--yes", "every commit from before 1970-01-01T00:00:02Z (1.4 s ago)"),
+    "handover": (play_handover, "--yes", "the stream has every commit"),
     "fence": (lambda scene: scene.write(**FENCED), "", "fenced: no client can write"),
     "drill": (play_drill, "--seconds 1", "conditional writes: honoured acknowledged commits lost: 0 of"),
     "reshard": (lambda scene: scene.write(shards=[SHARD]), "1", "1 page server serves"),

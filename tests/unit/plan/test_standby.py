@@ -6,6 +6,7 @@ from control_plane.clusters import demo
 from control_plane.world import World
 from lakebase_operator.api.manifest import parse_cluster
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import PLANNED
 from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.core.requests import REQUEST_MS_MAX
 from lakebase_operator.plan.model import DeclareDatabase, RequestKind
@@ -103,6 +104,15 @@ def test_second_standby_is_refused(has_looked: bool) -> None:
     assert ("taken over" if has_looked else "could not be sealed") in refusal(world)
     assert world.status.reason("OtherStandbyPromoted")
     assert not world.members.by_name
+
+
+def test_planned_promotion_fails_if_the_handover_was_cancelled() -> None:
+    """The person was told that nothing is lost."""
+    world = waiting()
+
+    world.ask(RequestKind.PROMOTE, PLANNED)
+
+    assert "has not ended" in refusal(world)
 
 
 def test_failed_or_old_promotion_is_not_carried_out_later() -> None:

@@ -5,6 +5,7 @@ import pytest
 from control_plane.scenes import serving
 from control_plane.world import World
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import HandoverPhase
 from lakebase_operator.plan.model import EnsureMember, RequestKind, WriteStatus
 from lakebase_operator.plan.operations.standby.shipping import BACKUP_PAUSE_MS
 from lakebase_operator.plan.planner import plan
@@ -199,3 +200,64 @@ def test_region_that_returns_reads_the_seal_before_it_starts_a_primary() -> None
     world.members.stream.sealed_by = WEST
 
     assert_stays_fenced(world)
+
+
+def handed_over() -> World:
+    """A lakebase whose stream has ended with its last commit."""
+    world = streaming()
+    world.ask(RequestKind.HANDOVER)
+    world.until("ended", lambda: world.status.handover and world.status.handover.phase is HandoverPhase.ENDED)
+    assert world.members.stream.is_ended
+    assert world.members.stream.lsn >= max(world.acknowledged.values())
+    return world
+
+
+@pytest.mark.parametrize("loses_status", [False, True])
+def test_handover_ends_all_writes_until_the_stream_has_its_cancellation(loses_status: bool) -> None:
+    """The standby may be promoted at any moment, also while this side cannot reach the bucket."""
+    world = handed_over()
+    commits = len(world.acknowledged)
+    if loses_status:
+        world.reset_status(world.host, ClusterStatus())
+    world.rounds(40)
+    world.members.stream.is_away = True
+    world.ask(RequestKind.CANCEL_HANDOVER)
+    world.rounds(40, ticks=4)
+    assert (len(world.acknowledged), world.status.phase) == (commits, "Fenced")
+
+    world.members.stream.is_away = False
+    world.converge()
+
+    assert len(world.acknowledged) > commits
+    assert (world.status.handover, world.members.stream.is_ended, world.jobs.by_name) == (None, False, {})
+
+
+def test_cancellation_that_comes_after_the_seal_starts_no_primary() -> None:
+    """Nor does a manifest without the stream."""
+    world = handed_over()
+    commits, world.members.stream.sealed_by = len(world.acknowledged), WEST
+    world.declare(backup=BACKUP)
+    world.members.remove(SHIPPER, world.now)
+    world.ask(RequestKind.CANCEL_HANDOVER)
+    world.rounds(40)
+
+    world.declare(backup=STREAM)
+    world.until("sealed", lambda: world.status.sealed_by)
+
+    assert_stays_fenced(world)
+    assert len(world.acknowledged) == commits
+
+
+def test_handover_whose_end_is_refused_is_cancelled_and_can_be_repeated() -> None:
+    """Each needs a higher number, or the first one's cancellation would refuse it."""
+    world = streaming()
+    request, world.members.stream.is_read_only = world.ask(RequestKind.HANDOVER), True
+    world.until("cancelling", lambda: world.status.handover and world.status.handover.problem)
+    world.members.stream.is_read_only = False
+    world.converge()
+    assert world.status.refusal is not None
+    assert world.status.refusal.request == request.id
+
+    world.until("current", lambda: world.status.holds("Streaming"))
+    world.ask(RequestKind.HANDOVER)
+    world.until("ended", lambda: world.members.stream.is_ended)

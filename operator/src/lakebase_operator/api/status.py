@@ -31,7 +31,7 @@ from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.slot_status import SlotStatus
-from lakebase_operator.api.stream import StandbyStatus, StreamStatus
+from lakebase_operator.api.stream import Handover, StandbyStatus, StreamStatus
 from lakebase_operator.api.survival import Apart, MoveAttempts, Survives
 
 UNSEEN = {"observedGeneration": -1}
@@ -642,6 +642,11 @@ class ClusterStatus(Grants):
     def sealed_by(self) -> str:
         """UUID of the standby that has taken over; empty if none is known to have."""
         return self.stream.sealed_by if self.stream else ""
+
+    @property
+    def handover(self) -> Handover | None:
+        """The planned move that has taken the writer away."""
+        return self.stream.handover if self.stream else None
 
     @property
     def is_asleep(self) -> bool:

@@ -1,12 +1,42 @@
 """What the shipper of `spec.backup.stream` reports, and what the status keeps of the stream, on both of its sides."""
 
 from dataclasses import dataclass
+from enum import StrEnum
+
+from pydantic import Field
 
 from lakebase_operator.api.model import OperatorModel
 
 STREAMING = "Streaming"
 """The type of the stream's condition, on both sides."""
 STANDBY_PHASE = "Standby"
+PLANNED = "planned"
+"""The `to` of a request to promote that must lose nothing."""
+HANDED_OVER = "writes have ended for a handover: promote the standby, or run `handover --cancel`"
+
+
+class HandoverPhase(StrEnum):
+    """The current phase of a planned move, at its source. There is no primary in any of them."""
+
+    STOP = "stop"
+    END = "end"
+    """The end of the log is being marked in the stream."""
+    ENDED = "ended"
+    CANCEL = "cancel"
+
+
+class Handover(OperatorModel):
+    """A planned move that the standby has not completed yet."""
+
+    phase: HandoverPhase
+    number: int
+    request: str = ""
+    old_primary: str = ""
+    since_ms: int = 0
+    """When it began, or when its cancellation was last tried."""
+    end_of_log: str = ""
+    problem: str = ""
+    """Why it is being cancelled."""
 
 
 class StreamStatus(OperatorModel):
@@ -17,6 +47,9 @@ class StreamStatus(OperatorModel):
     """The member that writes the stream; empty while none is needed."""
     sealed_by: str = ""
     """UUID of the lakebase that has taken over. This one is then fenced for good, whatever its manifest says."""
+    handover: Handover | None = Field(default=None, exclude_if=lambda value: value is None)
+    cancelled: int = 0
+    """The number of the last handover that was cancelled."""
 
 
 @dataclass(frozen=True)
@@ -29,6 +62,7 @@ class ShipperReport:
     lag_bytes: int | None = None
     lag_ms: int | None = None
     backup_due: str | None = None
+    handover: int = 0
     sealed_by: str | None = None
     trouble: str | None = None
 
@@ -60,6 +94,8 @@ class StreamReach(OperatorModel):
     """It would have every commit from before this time; 0 if that is unknown."""
     has_gap: bool = False
     """Later commits are in the stream, but cannot be restored without a new backup."""
+    is_ended: bool = False
+    """The source has handed over, so the stream has all of its commits."""
     sealed_by: str = ""
 
 
@@ -84,6 +120,7 @@ class StandbyStatus(OperatorModel):
     promotion: str = ""
     """The request for which the stream is being sealed."""
     promotion_ms: int = 0
+    is_planned: bool = False
     seal: str = ""
     """What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase."""
 

@@ -646,6 +646,15 @@ def _operations(on: _Platform) -> list[Verb]:
             _TIMEOUT,
             branches=False,
         ),
+        on.verb(
+            "handover",
+            "verbs.handover:hand_over",
+            "End all writes, so that `promote` on the standby loses nothing",
+            option("--cancel", "", "write here again, unless the standby was promoted"),
+            option("-y --yes", "", "do not ask for confirmation"),
+            _TIMEOUT,
+            branches=False,
+        ),
         on.verb("fence", "verbs.fence:fence", "Stop all writes, until `fence --release`", release, branches=False),
         on.verb(
             "drill",

@@ -11,6 +11,7 @@ from lakebase_operator.api.branch_status import FirstError
 from lakebase_operator.api.object_storage import OBJECT_KEY
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts, ShardGrant
+from lakebase_operator.api.stream import HANDED_OVER
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
@@ -600,7 +601,8 @@ def _fenced(draft: Draft, log: Log) -> Condition:
     # The state that this plan puts in the place of a fenced one still has its writer.
     if draft.stored.is_fenced and draft.status.is_fenced and log.is_fenced(draft.stored.term, NOBODY):
         until = "any more: a standby has taken over" if draft.stored.sealed_by else "until spec.fenced is false"
-        return Condition.of("Fenced", True, "MajorityFenced", f"no commit is acknowledged {until}")
+        text = HANDED_OVER if draft.stored.handover else f"no commit is acknowledged {until}"
+        return Condition.of("Fenced", True, "MajorityFenced", text)
     return Condition.of(
         "Fenced",
         False,

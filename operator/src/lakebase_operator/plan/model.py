@@ -307,6 +307,8 @@ class RequestKind(StrEnum):
     LOOK = "look"
     """Has a standby read the stream now."""
     PROMOTE = "promote"
+    HANDOVER = "handover"
+    CANCEL_HANDOVER = "cancel-handover"
 
 
 RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO, RequestKind.UPGRADE)

@@ -54,6 +54,7 @@ from lakebase_operator.plan.operations.restore.status import RESTORE
 from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
 from lakebase_operator.plan.operations.sleep.storage import drive_storage
+from lakebase_operator.plan.operations.standby.handover import drive_handover
 from lakebase_operator.plan.operations.standby.sealed import in_effect, notice_seal
 from lakebase_operator.plan.operations.standby.shipping import keep_stream
 from lakebase_operator.plan.operations.standby.status import STREAM
@@ -128,6 +129,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield adopt_stored_map, Kind.ANY, None
     yield keep_addresses, Kind.ANY, None
     # The writer comes next, since clients wait for it.
+    yield drive_handover, Kind.MAIN, Work.USE_LOG
     yield drive_sleep, Kind.WITH_STATUS, Work.USE_LOG
     yield keep_fenced, Kind.WITH_STATUS, Work.USE_LOG
     yield drive_failover, Kind.ANY, Work.CONTINUE_FAILOVER

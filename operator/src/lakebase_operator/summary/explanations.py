@@ -160,6 +160,16 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         Weight.OUTAGE,
         quotes=False,
     ),
+    "HandingOver": Explanation(
+        "Writes have ended for a planned move to the standby.",
+        "Run `promote` there. To write here again instead:",
+        "handover --cancel",
+        Weight.OUTAGE,
+        quotes=False,
+    ),
+    "SourceHandedOver": Explanation(
+        "The other region has ended its writes, and waits for this one.", "Take over:", "promote", quotes=False
+    ),
     "SourceSilent": Explanation(
         "The stream from the other region has stopped. That lakebase sleeps, is down, or cannot reach the bucket.",
         "Look at its status. If it is lost, see what a takeover would lose:",

@@ -611,7 +611,8 @@ def print_how_to_connect(directory: Directory) -> None:
             print(f"  warning: {status.summary}")
         return
     if status.holds("Fenced"):
-        release = f"no client can write until `{directory.command('fence --release')}`"
+        verb = "handover --cancel" if status.handover else "fence --release"
+        release = f"no client can write until `{directory.command(verb)}`"
         print(f"  fenced: {sealed_text(status.sealed_by) if status.sealed_by else release}")
         return
     option = invocation.dir_option(directory.root)

@@ -2,7 +2,7 @@
 
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.api.stream import sealed_text
+from lakebase_operator.api.stream import HANDED_OVER, sealed_text
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.platform.user_messages import CommandFailed
@@ -15,8 +15,8 @@ def fence(target: Target, person: Person, *, release: bool) -> None:
     """Waits until no compute can write or, with `release`, until there is a primary again. Raises: CommandFailed."""
     target.check_running()
     only_lakebase(target, "fence")
-    if release and (standby := target.read_status().sealed_by):
-        raise CommandFailed(sealed_text(standby))
+    if release and ((before := target.read_status()).sealed_by or before.handover):
+        raise CommandFailed(sealed_text(before.sealed_by) if before.sealed_by else HANDED_OVER)
     generation, deadline = target.declare_fenced(not release), person.seconds() + FENCE_SECONDS
     while not (text := confirmation(status := target.read_status(), generation, release=release)):
         if person.seconds() > deadline:

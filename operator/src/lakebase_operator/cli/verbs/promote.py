@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.api.stream import STANDBY_PHASE, StandbyStatus
+from lakebase_operator.api.stream import PLANNED, STANDBY_PHASE, StandbyStatus
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
@@ -37,7 +37,9 @@ def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeo
             person.confirm(
                 f"Promote {lakebase.name}? The source will never accept writes again once it learns of this."
             )
-        state = _ask(lakebase, person, RequestKind.PROMOTE, timeout, _serves).standby or state
+        # If the handover is cancelled meanwhile, commits would be lost that the person was not told of.
+        to = PLANNED if state.reach is not None and state.reach.is_ended else ""
+        state = _ask(lakebase, person, RequestKind.PROMOTE, timeout, _serves, to).standby or state
         person.tell(f"promoted: {lakebase.name} accepts writes; {state.seal}")
     else:
         person.tell(f"an earlier promotion has succeeded after all: see `{lakebase.command('status')}`")
@@ -52,9 +54,14 @@ def _serves(status: ClusterStatus) -> bool:
 
 
 def _ask(
-    lakebase: Target, person: Person, kind: RequestKind, timeout: float, is_done: Callable[[ClusterStatus], bool]
+    lakebase: Target,
+    person: Person,
+    kind: RequestKind,
+    timeout: float,
+    is_done: Callable[[ClusterStatus], bool],
+    to: str = "",
 ) -> ClusterStatus:
-    request, began = Request(str(uuid.uuid4()), kind, asked_ms=person.now_ms()), person.seconds()
+    request, began = Request(str(uuid.uuid4()), kind, to, asked_ms=person.now_ms()), person.seconds()
     submit(lakebase, person, request)
     for status, is_taken in follow(lakebase, person, request):
         if status.refusal is not None and status.refusal.request == request.id:
@@ -80,6 +87,9 @@ def _losses(state: StandbyStatus) -> Iterator[str]:
         raise CommandFailed(f"nothing was changed, since the stream cannot be read: {state.look_problem}")
     if reach.sealed_by:
         raise CommandFailed(f"another standby, {reach.sealed_by}, has taken over already")
+    if reach.is_ended and not reach.has_gap:
+        yield "the source has handed over: no commit is lost"
+        return
     if state.lag_ms is None:
         yield f"it is unknown which commits {state.source} lacks"
     else:
@@ -90,7 +100,7 @@ def _losses(state: StandbyStatus) -> Iterator[str]:
     if state.verification_problem:
         yield f"the last verification has failed: {state.verification_problem}"
     if state.lag_ms is not None and state.lag_ms < _LIVE_MS_MAX:
-        yield "the source may still be running: to lose nothing, stop its clients first"
+        yield "the source may still be running: to lose nothing, run `handover` there first"
     else:
         yield "a source that cannot reach that bucket goes on accepting writes: keep its clients away"
 

@@ -111,6 +111,12 @@ _TABLE = (
         {Work.BEGIN_RESTORE: "an upgrade is under way: wait for its end"},
     ),
     _Row(
+        "the handover",
+        lambda draft: draft.stored.handover,
+        (Work.BEGIN_FAILOVER, Work.SCALE_COMPUTES, Work.RESTART_MEMBER, Work.MOVE_SAFEKEEPER),
+        {Work.BEGIN_RESTORE: "a handover is under way: cancel it first"},
+    ),
+    _Row(
         "the restore that is under way",
         lambda draft: draft.stored.restore,
         (Work.RESHARD, Work.MAKE_NAMED_BRANCH, Work.MOVE_SAFEKEEPER),

@@ -8,22 +8,20 @@ from lakebase_operator.api.branch_status import BranchState, RestoreKind
 from lakebase_operator.api.majors import check_major
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import Condition, RestorePhase, RestoreState, Topic, UpgradeState
+from lakebase_operator.plan.branch.clean_stop import stop_log
 from lakebase_operator.plan.branch.fence import fence_to_nobody
 from lakebase_operator.plan.branch.pooler_pause import pause_poolers
-from lakebase_operator.plan.branch.terms import is_term_taken
 from lakebase_operator.plan.cluster.branch_point import Impossible, NotYet
 from lakebase_operator.plan.cluster.membership import is_change_due
 from lakebase_operator.plan.core.computes import has_primary
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import NOBODY, Log
-from lakebase_operator.plan.model import EnsureMember, RemoveMember, Request, Result
+from lakebase_operator.plan.model import EnsureMember, Request, Result
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.resources.upgrade import UPGRADE_JOB
 
 LIMIT_MS = 600_000
 """How long writes may wait, unless the request says otherwise."""
-_STOP_MS_MAX = 30_000
-"""A primary that has not stopped by then is fenced while it runs."""
 
 
 def begin_upgrade(draft: Draft, log: Log, request: Request, first_shard: int) -> Impossible | NotYet | None:
@@ -69,26 +67,11 @@ def begin_upgrade(draft: Draft, log: Log, request: Request, first_shard: int) ->
 
 
 def end_old_log(draft: Draft, log: Log, restore: RestoreState, upgrade: UpgradeState) -> str:
-    """Stops the old primary, fences its log, and grants the log's end. Returns why the upgrade must be given up, if it must.
-
-    The stop comes first: the primary tells the safekeepers of its last commits, and gives them to the consumers of its slots.
-    """
-    term, is_running = draft.stored.term, upgrade.old_primary in draft.observed.members
-    if is_term_taken(draft, log):
-        return "another primary has taken over meanwhile"
-    if is_running:
-        draft.do(RemoveMember(upgrade.old_primary, volume=True))
-    if is_running and draft.since_ms(restore.started_ms) <= _STOP_MS_MAX:
-        draft.wait(f"waits for {upgrade.old_primary} to stop", Topic.RESTORE)
-    elif not log.is_fenced(term, NOBODY):
-        fence_to_nobody(draft, log)
-        draft.wait("waits for a majority of the safekeepers to lock the old primary out", Topic.RESTORE)
-    elif log.majority(lambda it: it.term == term and it.flush_lsn <= log.commit_lsn):
-        # An acknowledged commit is on a majority, and so on one of these safekeepers.
-        ended = upgrade.but(end_of_log=format_lsn(log.commit_lsn))
-        draft.grant(restore=restore.but(upgrade=ended, at_ms=draft.observed.now_ms))
-    else:
-        return f"{upgrade.old_primary} did not stop cleanly, and only a running primary can confirm its last commits: try again"
+    """Stops the old primary, fences its log, and grants the log's end. Returns why the upgrade must be given up, if it must."""
+    end = stop_log(draft, log, upgrade.old_primary, restore.started_ms, Topic.RESTORE)
+    if end is None or isinstance(end, str):
+        return end or ""
+    draft.grant(restore=restore.but(upgrade=upgrade.but(end_of_log=format_lsn(end)), at_ms=draft.observed.now_ms))
     return ""
 
 

@@ -6,7 +6,7 @@ The status keeps the seal, so no change of the manifest lifts the fence. After a
 
 from lakebase_operator.api.cluster import Declared, LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.api.stream import StreamStatus, sealed_text
+from lakebase_operator.api.stream import HandoverPhase, StreamStatus, sealed_text
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
@@ -17,10 +17,12 @@ _READING = (RequestKind.PREVIEW, RequestKind.WAKE_STORAGE)
 
 
 def in_effect(cluster: Declared, status: ClusterStatus) -> Declared:
-    """Returns the manifest to follow. After a seal, it is fenced and has no backups."""
-    if not status.sealed_by or not isinstance(cluster, LakebaseCluster):
+    """Returns the manifest to follow. It is fenced after a handover's stop, and after a seal it has no backups either."""
+    has_ended = status.handover is not None and status.handover.phase is not HandoverPhase.STOP
+    if not (status.sealed_by or has_ended) or not isinstance(cluster, LakebaseCluster):
         return cluster
-    return cluster.model_copy(update={"spec": cluster.spec.model_copy(update={"fenced": True, "backup": None})})
+    changes = {"fenced": True, "backup": None if status.sealed_by else cluster.spec.backup}
+    return cluster.model_copy(update={"spec": cluster.spec.model_copy(update=changes)})
 
 
 def notice_seal(draft: Draft, _log: Log) -> None:

@@ -23,12 +23,10 @@ BACKUP_PAUSE_MS = 30_000
 def keep_stream(draft: Draft, log: Log) -> None:
     """Plans the shipper. Call it after `keep_backups`, and before `drive_storage`."""
     stored, store, name = draft.stored, stream_store(draft.spec), shipper_name(draft.name)
-    if store is None:
-        draft.note(stream=stored.stream if stored.sealed_by else None)
-    else:
-        is_resting = stored.is_asleep and _may_rest(draft, log, store.url)
-        draft.note(stream=StreamStatus(url=store.url, shipper="" if is_resting else name))
-    if store is None or not (draft.status.stream and draft.status.stream.shipper):
+    if not stored.sealed_by and stored.handover is None:
+        draft.note(stream=None if store is None else _state(draft, log, store.url))
+    # A handover belongs to one stream, whatever the manifest says meanwhile.
+    if store is None or (state := draft.status.stream) is None or not state.shipper or state.url != store.url:
         if name in draft.observed.members:
             draft.do(RemoveMember(name, volume=True))
         return
@@ -46,10 +44,18 @@ def keep_stream(draft: Draft, log: Log) -> None:
         draft.wait(f"{name}: ships the last commits before it stops")
 
 
-def _may_rest(draft: Draft, log: Log, url: str) -> bool:
+def _state(draft: Draft, log: Log, url: str) -> StreamStatus:
+    known, name = draft.stored.stream, shipper_name(draft.name)
+    if known is None or known.url != url:
+        known = StreamStatus(url=url, shipper=name)
+    is_resting = draft.stored.is_asleep and (not known.shipper or _may_rest(draft, log))
+    return known.but(shipper="" if is_resting else name)
+
+
+def _may_rest(draft: Draft, log: Log) -> bool:
     """Whether the shipper of a sleeping lakebase has nothing left that it could ship."""
     stored, report = draft.stored, shipper_report(draft)
-    if stored.stream == StreamStatus(url=url) or stored.is_without_safekeepers:
+    if stored.is_without_safekeepers:
         return True
     if report is None or stored.sleep is None or not log.is_fenced(stored.term, NOBODY):
         return False

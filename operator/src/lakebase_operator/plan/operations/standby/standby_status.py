@@ -14,7 +14,7 @@ def describe_standby(draft: Draft, state: StandbyStatus) -> None:
     """Takes the place of `conditions.describe`."""
     observed, (reason, text) = draft.observed, _judge(draft, state)
     # A silent source is no fault of the standby, and is when it is needed.
-    is_ready = reason in ("StreamCurrent", "SourceSilent", "StreamGap")
+    is_ready = reason in ("StreamCurrent", "SourceSilent", "SourceHandedOver", "StreamGap")
     conditions = [
         Condition.of("Ready", is_ready, STANDBY_PHASE if is_ready else reason, "" if is_ready else text),
         Condition.of(STREAMING, reason == "StreamCurrent", reason, text),
@@ -49,6 +49,8 @@ def _judge(draft: Draft, state: StandbyStatus) -> tuple[str, str]:
         return "StreamUnsound", state.verification_problem
     if reach.has_gap:
         return "StreamGap", "the source's newest commits cannot be restored before its next backup"
+    if reach.is_ended:
+        return "SourceHandedOver", "the stream has all of the source's commits"
     if state.lag_ms is None or state.lag_ms > LAG_MS_MAX:
         return (
             "SourceSilent",

@@ -2,7 +2,7 @@
 
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import Condition
-from lakebase_operator.api.stream import STREAMING, ShipperReport, sealed_text
+from lakebase_operator.api.stream import HANDED_OVER, STREAMING, HandoverPhase, ShipperReport, sealed_text
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
@@ -23,6 +23,8 @@ def _conditions(draft: Draft, _log: Log) -> list[Condition]:
     stored = draft.stored
     if stored.sealed_by:
         return [Condition.of(STREAMING, False, "StreamSealed", sealed_text(stored.sealed_by))]
+    if stored.handover is not None:
+        return [Condition.of(STREAMING, False, "HandingOver", HANDED_OVER)]
     if stream_store(draft.spec) is None:
         return []
     known = next((it for it in stored.conditions if it.type == STREAMING), None)
@@ -74,4 +76,6 @@ def _judge_report(draft: Draft, report: ShipperReport) -> tuple[str, str]:
     return _CURRENT, ""
 
 
-STREAM = Reporter(conditions=_conditions)
+STREAM = Reporter(
+    conditions=_conditions, is_busy=lambda it: it.handover is not None and it.handover.phase is not HandoverPhase.ENDED
+)

@@ -1,10 +1,11 @@
-"""The jobs of a standby. They have only the keys to the backups' store."""
+"""The jobs of a standby, and of a handover to it. They have only the keys to the backups' store."""
 
 from dataclasses import dataclass
 
 from lakebase_operator.api.backup import Backup, BackupStorage
-from lakebase_operator.api.cluster import Declared, Standby
+from lakebase_operator.api.cluster import Declared, ObjectStorage, Standby
 from lakebase_operator.api.majors import MAJORS
+from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.resources.backup import VERIFICATION_JOB, verification_arguments
 from lakebase_operator.resources.job import ExpectedLine, JobDescription, JobSite, Priority
@@ -37,13 +38,16 @@ class SealJob(RunJob):
     standby: Standby
     key: str
     by: str
+    is_planned: bool = False
+    """Fail unless the source has handed over."""
 
     def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
         """Its message says what the sealed stream has."""
+        planned = ["--planned"] if self.is_planned else []
         return JobDescription(
             name=STANDBY_JOB,
             key=self.key,
-            arguments=["backup", "stream", "seal", *_source(self.standby), f"--by={self.by}"],
+            arguments=["backup", "stream", "seal", *_source(self.standby), f"--by={self.by}", *planned],
             backup_store=self.standby.storage,
             expects=ExpectedLine(f".*sealed.*{self.by}.*", "the seal was not confirmed", is_report=True),
         )
@@ -71,6 +75,60 @@ class StandbyVerificationJob(RunJob):
             priority=Priority.LOW,
             scratch_size="6Gi",  # Its caches take 3 GiB, and it replays up to 1 GiB of WAL.
         )
+
+
+@dataclass(frozen=True)
+class EndStreamJob(RunJob):
+    """`lakebase backup stream end`: waits until the stream has the log up to `lsn`, and marks that as its end."""
+
+    store: ObjectStorage
+    identity: Identity
+    number: int
+    lsn: str
+
+    @property
+    def key(self) -> str:
+        """Identifies the run."""
+        return f"end-{self.number}"
+
+    def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
+        """It prints only if it succeeds."""
+        found = [f"--from={self.store.url}", f"--of={self.identity.cluster}", f"--branch={self.identity.branch}"]
+        return JobDescription(
+            name=STANDBY_JOB,
+            key=self.key,
+            arguments=["backup", "stream", "end", *found, f"--handover={self.number}", f"--at={self.lsn}"],
+            backup_store=self.store,
+            expects=ExpectedLine("^the stream continues", "the end was not confirmed"),
+        )
+
+
+@dataclass(frozen=True)
+class CancelEndJob(RunJob):
+    """`lakebase backup stream cancel`. It also refuses an end with this number that arrives later."""
+
+    store: ObjectStorage
+    cluster: str
+    number: int
+
+    @property
+    def key(self) -> str:
+        """Identifies the run."""
+        return f"cancel-{self.number}"
+
+    def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
+        """It fails if the stream is sealed."""
+        found = [f"--from={self.store.url}", f"--of={self.cluster}", f"--handover={self.number}"]
+        return JobDescription(
+            name=STANDBY_JOB,
+            key=self.key,
+            arguments=["backup", "stream", "cancel", *found],
+            backup_store=self.store,
+            expects=ExpectedLine("is cancelled", "the cancellation was not confirmed"),
+        )
+
+
+StreamJob = StreamLookJob | SealJob | StandbyVerificationJob | EndStreamJob | CancelEndJob
 
 
 def no_stream(standby: Standby) -> str:

@@ -13,12 +13,13 @@ from lakebase_operator.api.backup import DAY_MS, VerificationInterval
 from lakebase_operator.api.cluster import UUID_PATTERN, Standby
 from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
 from lakebase_operator.api.status import Refusal
-from lakebase_operator.api.stream import StandbyStatus, StreamReach
+from lakebase_operator.api.stream import PLANNED, StandbyStatus, StreamReach
 from lakebase_operator.plan.branch.rebuild_status import find_identity
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pending_request, refuse
-from lakebase_operator.plan.model import JobState, ObservedJob, RemoveJob, Request, RequestKind, Result
+from lakebase_operator.plan.model import JobState, RemoveJob, Request, RequestKind
+from lakebase_operator.plan.operations.standby.jobs import follow_job
 from lakebase_operator.plan.operations.standby.standby_status import describe_standby
 from lakebase_operator.plan.operations.standby.step_types import (
     STANDBY_JOB,
@@ -41,6 +42,7 @@ _VERIFICATION_DAYS = {VerificationInterval.DAILY: 1, VerificationInterval.WEEKLY
 class _Stream(BaseModel, defer_build=True):
     complete_at: str | None
     has_gap: bool
+    is_ended: bool
     sealed_by: str | None
 
 
@@ -85,10 +87,10 @@ def find_own_identity(draft: Draft) -> None:
 
 
 def end_waiting(draft: Draft, _log: Log) -> None:
-    """Refuses a late request, and removes the job that has sealed the stream. `keep_backups` removes a verification."""
+    """Refuses a late request, and removes the job of a seal or of a past handover. `keep_backups` removes a verification."""
     if request := pending_request(draft, RequestKind.LOOK, RequestKind.PROMOTE):
         refuse(draft, request, "this lakebase is no waiting standby")
-    if STANDBY_JOB in draft.observed.jobs:
+    if STANDBY_JOB in draft.observed.jobs and draft.stored.handover is None:
         draft.do(RemoveJob(STANDBY_JOB))
 
 
@@ -109,7 +111,8 @@ def _take_up(draft: Draft, state: StandbyStatus, request: Request) -> StandbySta
     elif not (why := _obstacle(draft, state, request)):
         draft.note(last_request=request.id)
         draft.event("PromotionStarted", f"the stream in {state.source} is being sealed")
-        return state.but(cluster=state.cluster or request.id, promotion=request.id, promotion_ms=draft.observed.now_ms)
+        state = state.but(cluster=state.cluster or request.id, is_planned=request.to == PLANNED)
+        return state.but(promotion=request.id, promotion_ms=draft.observed.now_ms)
     refuse(draft, request, why)
     return state
 
@@ -130,7 +133,7 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     observed, age_ms = draft.observed, draft.since_ms(state.looked_ms or state.since_ms)
     is_due = state.is_look_due or age_ms >= LOOK_MS or not state.looked_ms or state.generation != observed.generation
     key = f"look-{state.looked_ms}-{observed.generation}-{age_ms // JOB_MS_MAX}"
-    job = _follow(draft, STANDBY_JOB, StreamLookJob(declared, key) if is_due else None)
+    job = follow_job(draft, STANDBY_JOB, StreamLookJob(declared, key) if is_due else None)
     if job is None:
         return state
     looked_ms = max(observed.now_ms - job.ended_ms, 1)
@@ -163,11 +166,13 @@ def _reach(message: str) -> StreamReach:
         raise ValueError(f"the job's report is unreadable: {message!r}") from error
     time = parse_moment(found.complete_at) if found.complete_at else None
     complete_ms = time.unix_ms if isinstance(time, Time) else 0
-    return StreamReach(complete_ms=complete_ms, has_gap=found.has_gap, sealed_by=found.sealed_by or "")
+    return StreamReach(
+        complete_ms=complete_ms, has_gap=found.has_gap, is_ended=found.is_ended, sealed_by=found.sealed_by or ""
+    )
 
 
 def _follow_seal(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
-    job = _follow(draft, STANDBY_JOB, SealJob(declared, f"seal-{state.promotion}", state.cluster))
+    job = follow_job(draft, STANDBY_JOB, SealJob(declared, f"seal-{state.promotion}", state.cluster, state.is_planned))
     if job is not None and job.state is JobState.SUCCEEDED:
         return _sealed(draft, state, job.message.partition("; it is sealed")[0][:REASON_CHARACTERS] or "it is sealed")
     if job is None and draft.since_ms(state.promotion_ms) < JOB_MS_MAX:
@@ -187,7 +192,7 @@ def _sealed(draft: Draft, state: StandbyStatus, seal: str) -> StandbyStatus:
 
 def _follow_verification(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
     if declared.prove is VerificationInterval.NEVER:
-        _follow(draft, VERIFICATION_JOB, None)
+        follow_job(draft, VERIFICATION_JOB, None)
         return state.but(verification_problem="")
     if state.verification_problem and draft.stored.observed_generation != draft.observed.generation:
         # The new manifest may have the cure.
@@ -198,29 +203,9 @@ def _follow_verification(draft: Draft, declared: Standby, state: StandbyStatus) 
     # A promotion needs the processors and the quota.
     is_due = overdue_ms >= 0 and state.reach is not None and not state.promotion
     key = f"verify-{state.verification_ms}-{draft.observed.generation}-{overdue_ms // _VERIFICATION_MS_MAX}"
-    job = _follow(draft, VERIFICATION_JOB, StandbyVerificationJob(declared, key) if is_due else None)
+    job = follow_job(draft, VERIFICATION_JOB, StandbyVerificationJob(declared, key) if is_due else None)
     if job is None:
         return state
     problem = (job.message or "the job failed without a message") if job.state is JobState.FAILED else ""
     draft.event("ProofFailed" if problem else "BackupProven", problem or "the stream is sound", warning=bool(problem))
     return state.but(verification_ms=draft.observed.now_ms, verification_problem=problem[:REASON_CHARACTERS])
-
-
-def _follow(
-    draft: Draft, name: str, step: StreamLookJob | SealJob | StandbyVerificationJob | None
-) -> ObservedJob | None:
-    """Makes `step` the only run of this job, or with None removes the job. Returns the run once it has ended by itself."""
-    job = draft.observed.jobs.get(name)
-    if job is None:
-        if step is not None:
-            draft.do(step)
-            for outcome in draft.outcomes_of(step):
-                if outcome.result is Result.REFUSED:
-                    draft.wait(f"the job {name} cannot be started: {outcome.message}")
-        return None
-    if step is None or job.key != step.key or job.is_interrupted or job.is_evicted:
-        draft.do(RemoveJob(name))
-        return None
-    if job.state is JobState.RUNNING and job.message:
-        draft.wait(f"the job {name} waits: {job.message}")
-    return None if job.state is JobState.RUNNING else job

@@ -1,0 +1,60 @@
+"""`handover` on both platforms: ends all writes for a planned move to the standby, or cancels that."""
+
+import uuid
+
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import HandoverPhase, sealed_text
+from lakebase_operator.cli.person import ANSWER_SECONDS, Person
+from lakebase_operator.cli.requests import follow, submit, withdraw
+from lakebase_operator.cli.target import Target, only_lakebase
+from lakebase_operator.cli.verbs.backup import back_up
+from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.platform.user_messages import CommandFailed
+
+
+def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, timeout: float) -> None:
+    """Raises: CommandFailed."""
+    lakebase.check_running()
+    only_lakebase(lakebase, "handover")
+    status = lakebase.read_status()
+    if status.sealed_by:
+        raise CommandFailed(sealed_text(status.sealed_by))
+    if status.stream is None:
+        raise CommandFailed(f"{lakebase.name} has no stream that a standby could follow: set spec.backup.stream")
+    if cancel:
+        _carry_out(lakebase, person, RequestKind.CANCEL_HANDOVER, timeout)
+        person.tell(f"the handover is cancelled: {lakebase.name} goes on")
+        return
+    if not yes:
+        person.confirm(f"Stop all writes to {lakebase.name}, until its standby is promoted?")
+    # The stream lacks files outside WAL, such as those of ALTER SYSTEM. A new backup also leaves little to replay.
+    back_up(lakebase, person, prove=False, keep=None, timeout=timeout)
+    _carry_out(lakebase, person, RequestKind.HANDOVER, timeout)
+    person.tell(
+        "writes have ended, and the stream has every commit: "
+        f"run `promote` on the standby, or `{lakebase.command('handover --cancel')}` here"
+    )
+
+
+def _carry_out(lakebase: Target, person: Person, kind: RequestKind, timeout: float) -> None:
+    request, began = Request(str(uuid.uuid4()), kind, asked_ms=person.now_ms()), person.seconds()
+    submit(lakebase, person, request)
+    for status, is_taken in follow(lakebase, person, request):
+        if status.refusal is not None and status.refusal.request == request.id:
+            raise CommandFailed(f"{lakebase.name} stays as it was: {status.refusal.problem}")
+        if status.sealed_by and kind is RequestKind.CANCEL_HANDOVER:
+            raise CommandFailed(f"too late: {sealed_text(status.sealed_by)}")
+        if is_taken and _is_done(lakebase, status, kind):
+            return
+        if not is_taken and person.seconds() - began > ANSWER_SECONDS and withdraw(lakebase, person, request):
+            raise CommandFailed("nothing was changed, since the operator has not answered: check that it is running")
+        doing = next(iter(status.waiting), "waiting for the stream")
+        if person.seconds() - began > timeout:
+            raise CommandFailed(f"not done within --timeout, but the operator continues in the background: {doing}")
+        person.progress(doing)
+
+
+def _is_done(lakebase: Target, status: ClusterStatus, kind: RequestKind) -> bool:
+    if kind is RequestKind.CANCEL_HANDOVER:
+        return status.handover is None and (status.holds("Available") or lakebase.accepted_spec().fenced)
+    return bool(status.sealed_by) or (status.handover is not None and status.handover.phase is HandoverPhase.ENDED)
