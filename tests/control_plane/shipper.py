@@ -35,6 +35,8 @@ class Stream:
     complete_ms: int = 0
     sealed_by: str | None = None
     is_away: bool = False
+    hangs: bool = False
+    """The shipper gets neither answers nor errors."""
     is_long: bool = False
     """So much WAL follows the newest backup that another is due."""
     is_damaged: bool = False
@@ -86,7 +88,7 @@ class Shipper:
         """Reads the stream, and adds all that a majority of its safekeepers knows to be committed."""
         serving = [it for it in acceptors if it.serves and it.name in self.safekeepers]
         self.commit_lsn = max((it.commit for it in serving), default=self.commit_lsn)
-        if stream.is_away or now - self.since_ms < _ROUND_MS:
+        if stream.is_away or stream.hangs or now - self.since_ms < _ROUND_MS:
             return
         self.state = "sealed" if stream.sealed_by else "ended" if stream.is_ended else "shipping"
         if self.state == "shipping" and 2 * len(serving) > len(self.safekeepers):

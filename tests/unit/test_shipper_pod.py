@@ -8,6 +8,7 @@ from control_plane.clusters import demo
 from control_plane.site import SimulatedSite
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import Identity, SafekeeperGrant
+from lakebase_operator.platform.kubernetes.previous_spec import PreviousSpec
 from lakebase_operator.platform.local.backup_store import member_variables
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_operator.resources.kubernetes.pod import pod, template
@@ -49,6 +50,23 @@ def test_pod_is_placed_like_the_page_servers_without_their_containers() -> None:
     text = pod_text({}, overlay={"pageServers": patch})
 
     assert ("'pool': 'storage'" in text, "pageserver" in text) == (True, False)
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_refused_pod_has_an_earlier_one_only_if_there_was_a_stream(stream: bool) -> None:
+    """Any other would have the keys and the endpoint of the lakebase's own store."""
+    spec = {"objectStorage": OWN, "backup": {"to": {"url": "s3://west/demo"}, "stream": stream}}
+    found: dict[str, object] = {
+        "apiVersion": demo().api_version,
+        "kind": "LakebaseCluster",
+        "metadata": {"name": "demo", "resourceVersion": "1"},
+        "spec": spec,
+        "status": {"acceptedSpec": spec},
+    }
+
+    templates = PreviousSpec(found, Defaults("engine")).templates
+
+    assert (Role.COMPUTE in templates, Role.SHIPPER in templates) == (True, stream)
 
 
 @pytest.mark.parametrize("prefix", ["", "BACKUP_"])

@@ -6,8 +6,10 @@ from control_plane.scenes import serving
 from control_plane.world import World
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HandoverPhase
-from lakebase_operator.plan.model import EnsureMember, RequestKind, WriteStatus
+from lakebase_operator.plan.core.seal import RETURN_MS_MAX
+from lakebase_operator.plan.model import EnsureMember, JobState, ObservedJob, RequestKind, WriteStatus
 from lakebase_operator.plan.operations.standby.shipping import BACKUP_PAUSE_MS
+from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, EndStreamJob
 from lakebase_operator.plan.planner import plan
 
 BACKUP = {"to": {"url": "s3://west/demo"}, "prove": "never"}
@@ -200,6 +202,119 @@ def test_region_that_returns_reads_the_seal_before_it_starts_a_primary() -> None
     world.members.stream.sealed_by = WEST
 
     assert_stays_fenced(world)
+
+
+def test_release_of_a_fence_waits_for_a_shipper_that_was_cut_off_after_its_last_look() -> None:
+    """It goes on reporting the state that it has read."""
+    world = streaming()
+    world.declare(fenced=True)
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+    commits, stream = len(world.acknowledged), world.members.stream
+    stream.is_away, stream.sealed_by = True, WEST
+
+    world.declare(fenced=False)
+    world.rounds(60, ticks=4)
+    stream.is_away = False
+
+    assert len(world.acknowledged) == commits
+    assert_stays_fenced(world)
+
+
+def rebooted(replicas: int) -> World:
+    """A lakebase whose computes and safekeepers have just restarted, and whose shipper is slow to read the stream."""
+    world = streaming(compute={"replicas": replicas})
+    for agent in world.agents.values():
+        agent.kill(world.now, lose_disk=replicas > 0)
+    for safekeeper in world.safekeepers.values():
+        safekeeper.stop()
+    world.tick(60)
+    for safekeeper in world.safekeepers.values():
+        safekeeper.start(world.now)
+    world.members.shippers[SHIPPER].state = "starting"
+    world.members.stream.hangs = True
+    return world
+
+
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_region_that_returns_neither_writes_nor_makes_a_backup_before_a_slow_look(replicas: int) -> None:
+    """Without replicas, the primary would restart in its own term."""
+    world = rebooted(replicas)
+    commits, backups, began = len(world.acknowledged), len(world.jobs.backups), world.now
+    world.members.stream.sealed_by = WEST
+    world.ask(RequestKind.BACKUP)
+
+    world.until("later", lambda: world.now - began > RETURN_MS_MAX * 2 // 3, ticks=4)
+    world.members.stream.hangs = False
+
+    assert_stays_fenced(world)
+    assert (len(world.acknowledged), len(world.jobs.backups)) == (commits, backups)
+
+
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_region_that_returns_goes_on_without_a_bucket_that_never_answers(replicas: int) -> None:
+    """The wait has a limit, also for backups."""
+    world = rebooted(replicas)
+    commits, backups = len(world.acknowledged), len(world.jobs.backups)
+    world.ask(RequestKind.BACKUP)
+
+    world.until("served", lambda: len(world.acknowledged) > commits and len(world.jobs.backups) > backups, ticks=10)
+
+
+def test_upgrade_is_refused_while_the_stream_fails() -> None:
+    """If it failed, no primary would start."""
+    world = streaming()
+    term, world.members.stream.is_away = world.status.term, True
+    world.until("failing", lambda: world.status.reason("StreamFailing"), ticks=10)
+
+    world.ask(RequestKind.UPGRADE, "18")
+    world.rounds(10)
+
+    assert world.status.refusal is not None
+    assert ("Streaming" in world.status.refusal.problem, world.status.term) == (True, term)
+
+    world.members.stream.is_away = False
+    world.until("current", lambda: world.status.holds("Streaming"))
+    world.ask(RequestKind.UPGRADE, "18")
+    world.until("upgraded", lambda: world.status.postgres_major == 18 and world.status.restore is None)
+
+
+def test_restore_admits_clients_only_after_the_old_shipper_has_stopped() -> None:
+    """It would tell the standby that no commit is missing. A restart of it may be refused, so it is removed."""
+    world = streaming()
+    old = world.members.shippers[SHIPPER]
+    world.ask(RequestKind.RESTORE, world.status.commit_lsn)
+    world.until("switched", lambda: world.status.identity and world.status.identity.branch != old.branch)
+
+    while world.status.restore is not None:
+        steps = world.rounds()
+        is_old_running = world.members.shippers.get(SHIPPER) is old
+        assert not any(isinstance(it, EnsureMember) and it.manifest.name == SHIPPER and it.restarts for it in steps)
+        assert world.status.restore is not None or not is_old_running
+
+
+def test_end_that_a_person_has_marked_fences() -> None:
+    """A planned promotion would lose later commits."""
+    world = streaming()
+    world.members.stream.is_ended, world.members.stream.handover = True, 1
+
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+
+
+def test_status_that_is_lost_while_the_end_is_marked_starts_no_primary_before_a_cancellation() -> None:
+    """The mark may arrive after the shipper's last look."""
+    world = streaming()
+    world.ask(RequestKind.HANDOVER)
+    world.until("ending", lambda: world.status.handover and world.status.handover.phase is HandoverPhase.END)
+    commits, stream, identity = len(world.acknowledged), world.members.stream, world.status.identity
+    assert world.cluster.spec.backup is not None
+    assert identity is not None
+    key = EndStreamJob(world.cluster.spec.backup.to, identity, 1, "").key
+    world.jobs.by_name[STANDBY_JOB] = ObservedJob(STANDBY_JOB, key, JobState.RUNNING, "")
+
+    world.reset_status(world.host, ClusterStatus())
+    world.until("writing", lambda: len(world.acknowledged) > commits)
+
+    assert (stream.handover, stream.is_ended) == (1, False)
 
 
 def handed_over() -> World:

@@ -72,6 +72,11 @@ class ShipperReport:
         return self.state in ("shipping", "displaced")
 
     @property
+    def is_cut_off(self) -> bool:
+        """Whether the stream fails, so that `state` may be out of date (`engine/crates/shipper/src/process.rs`)."""
+        return (self.trouble or "").startswith("the stream cannot be written")
+
+    @property
     def summary(self) -> str:
         """The shipper's state in a few words."""
         if self.trouble:

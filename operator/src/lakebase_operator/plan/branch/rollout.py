@@ -52,6 +52,7 @@ from lakebase_operator.plan.core.promotion_candidates import (
     would_return,
 )
 from lakebase_operator.plan.core.quorum import Log, is_majority
+from lakebase_operator.plan.core.seal import is_returning
 from lakebase_operator.plan.model import ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.member_manifest import Manifest
@@ -177,6 +178,10 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             continue
         if (member is None or not member.instance) and has_wrong_addresses(draft, log):
             draft.wait(f"{grant.name}: waits until the safekeepers' new addresses are stored")
+            continue
+        if has_ended and grant.name == stored.primary and is_returning(draft):
+            # It may still have its grant, and would write without a change of the writer.
+            draft.wait(f"{grant.name}: restarts after a look at the stream")
             continue
         if has_ended and _is_failover_better(draft, log, grant.name):
             draft.wait(f"{grant.name}: restarts after another compute has taken over as the primary")

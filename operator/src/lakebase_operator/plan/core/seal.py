@@ -1,4 +1,4 @@
-"""Whether a new primary has to wait, because a standby may have sealed the stream and taken over (`operations/standby`)."""
+"""Whether a primary or a backup has to wait, because a standby may have sealed the stream (`operations/standby`)."""
 
 from lakebase_operator.api.stream import ShipperReport
 from lakebase_operator.plan.core.draft import Draft, Kind
@@ -8,6 +8,8 @@ SILENT_MS_MAX = 10_000
 """A shipper's last report counts for this long."""
 FIRST_LOOK_MS_MAX = 3_000
 """A failover waits at most this long for a shipper that has just started."""
+RETURN_MS_MAX = 30_000
+"""After a majority of the safekeepers has started, a primary waits at most this long: the shipper's pod has to start, too."""
 
 
 def shipper_report(draft: Draft) -> ShipperReport | None:
@@ -15,21 +17,64 @@ def shipper_report(draft: Draft) -> ShipperReport | None:
     return draft.report_of(shipper_name(draft.name), ShipperReport, SILENT_MS_MAX)
 
 
+def is_seen_open(draft: Draft) -> bool:
+    """Whether the shipper reaches the stream, and finds neither an end nor a seal."""
+    report = shipper_report(draft)
+    return report is not None and report.is_open and not report.is_cut_off
+
+
+def ships_other_log(draft: Draft) -> bool:
+    """Whether the shipper is from before a restore. It tells the standby that the log that was left has every commit."""
+    report = shipper_report(draft)
+    return report is not None and report.branch != draft.identity.branch
+
+
+def has_stream(draft: Draft) -> bool:
+    """Whether a standby could take over from this branch."""
+    return draft.kind is Kind.MAIN and stream_store(draft.spec) is not None
+
+
+def is_stream_in_trouble(draft: Draft) -> bool:
+    """Whether the status says that the shipper fails, lags or is silent."""
+    return bool(draft.stored.reason("StreamFailing") or draft.stored.reason("StreamBehind"))
+
+
 def awaits_stream(draft: Draft) -> bool:
     """Whether the change of the writer that is under way waits until the shipper has read the stream.
 
     Without a primary, as after a sleep or a fence, any time may have passed unobserved, so the wait has no limit. A failover
-    must not depend on the backups' store. It waits only if the shipper is new too, as when a whole region returns.
+    must not depend on the backups' store. It waits only if the shipper is new too.
     """
     failover = draft.stored.failover
-    if failover is None or failover.from_term == 0 or draft.kind is not Kind.MAIN or stream_store(draft.spec) is None:
+    if failover is None or failover.from_term == 0 or not has_stream(draft) or is_seen_open(draft):
         return False
-    report = shipper_report(draft)
-    if report is not None and report.is_open:
-        return False
-    if not draft.stored.primary:
+    if not draft.stored.primary or is_returning(draft):
         return True
+    report = shipper_report(draft)
     if draft.stored.reason("StreamFailing") or (report is not None and report.trouble):
         return False
     member = draft.observed.members.get(shipper_name(draft.name))
     return max(member.running_ms if member else 0, draft.since_ms(failover.started_ms)) < FIRST_LOOK_MS_MAX
+
+
+def is_returning(draft: Draft) -> bool:
+    """Whether most safekeepers have just started, as when a whole region returns, and the shipper is yet to try the stream."""
+    if not has_stream(draft) or not draft.stored.primary:
+        return False
+    report = shipper_report(draft)
+    if report is not None and (report.is_open or report.is_cut_off):
+        return False
+    members = [draft.observed.members.get(grant.name) for grant in draft.stored.safekeepers]
+    return 2 * sum(it is None or it.running_ms < RETURN_MS_MAX for it in members) > len(members)
+
+
+def backup_awaits_stream(draft: Draft) -> bool:
+    """Whether a backup waits for the shipper's first look: the standby would restore a backup that is made behind its seal.
+
+    Backups go on beside a shipper that is known to fail, and during a sleep, which has no shipper.
+    """
+    if not has_stream(draft) or draft.stored.is_asleep:
+        return False
+    report = shipper_report(draft)
+    is_unread = report is None or report.state == "starting"
+    return is_unread and (is_returning(draft) or not is_stream_in_trouble(draft))

@@ -14,6 +14,7 @@ from lakebase_operator.platform.kubernetes.custom_resources import read_branch, 
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import template
 from lakebase_operator.resources.kubernetes.templates import Defaults, Template
+from lakebase_operator.resources.shipper import stream_store
 from lakebase_operator.resources.site import Role
 
 
@@ -39,6 +40,9 @@ class PreviousSpec:
                     cluster = hosted(read_branch({**found, "spec": spec}, is_accepted=True), cluster.spec)
                 self._spec = spec
                 self.templates = {role: template(cluster.spec, role, defaults) for role in Role}
+                if stream_store(cluster.spec) is None:
+                    # No shipper has run with that spec, and its template has the keys of the lakebase's own store.
+                    del self.templates[Role.SHIPPER]
 
     def update(self, declared: ClusterSpec, as_written: Object | None, roles: Iterable[Role]) -> Object | None:
         """Returns the spec to keep in the status; None once each role has had a pod of the declared spec.

@@ -22,6 +22,7 @@ from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import fails_to_start, is_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
+from lakebase_operator.plan.core.seal import has_stream, ships_other_log
 from lakebase_operator.plan.operations.restore.kept_slots import forget_reused_slots, slots_to_keep
 from lakebase_operator.plan.operations.restore.reopening import await_clients
 from lakebase_operator.plan.operations.restore.requests import new_successor, take_up_request
@@ -34,6 +35,8 @@ PREPARATION_MS_MAX = 600_000
 """A successor that is not ready by then is given up. It needs seconds; the rest is room for a node that has to be added."""
 _UNSEALING_MS_MAX = 60_000
 """An upgrade whose primary has not left its seal by then is recorded all the same, so that it can be undone."""
+_OLD_SHIPPER_MS_MAX = 10_000
+"""Clients wait at most this long for the shipper of the state that is left to stop."""
 _ACTIVITY_AGE_MS_MAX = 3_000
 """An older report does not say whether the state that is left has subscriptions."""
 _NEVER_MAIN = ("other_main", "removed", "not_made")
@@ -218,6 +221,9 @@ def _finish(draft: Draft, restore: RestoreState) -> None:
         return
     if draft.is_unprepared and restore.upgrade and draft.since_ms(restore.phase_started_ms) <= _UNSEALING_MS_MAX:
         draft.wait("waits for the new primary to admit clients", Topic.RESTORE)
+        return
+    if has_stream(draft) and ships_other_log(draft) and draft.since_ms(restore.phase_started_ms) <= _OLD_SHIPPER_MS_MAX:
+        draft.wait("waits for the shipper of the old state to stop", Topic.RESTORE)
         return
     end_of_log = left.end_of_log if left is not None else ""
     record, parting = as_record(restore, draft.observed.now_ms), _parting_position(draft, restore)

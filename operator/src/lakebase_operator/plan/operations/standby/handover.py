@@ -17,7 +17,7 @@ from lakebase_operator.plan.core.seal import shipper_report
 from lakebase_operator.plan.model import JobState, RemoveJob, Request, RequestKind
 from lakebase_operator.plan.operations.standby.jobs import follow_job
 from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, CancelEndJob, EndStreamJob
-from lakebase_operator.resources.shipper import stream_store
+from lakebase_operator.resources.shipper import shipper_name, stream_store
 
 END_MS_MAX = 120_000
 """A handover whose end is not marked this long after its beginning is cancelled."""
@@ -40,10 +40,23 @@ def drive_handover(draft: Draft, log: Log) -> None:
     elif state is not None and report is not None and report.state == "ended" and report.handover > state.cancelled:
         # The status was lost, or is from before the handover.
         _store(draft, state, Handover(phase=HandoverPhase.ENDED, number=report.handover))
+    elif (lost := _of_job(draft, state)) and (store := stream_store(draft.spec)):
+        _store(draft, state or StreamStatus(url=store.url, shipper=shipper_name(draft.name)), lost)
     elif request is not None and (why := _obstacle(draft, log, request)):
         refuse(draft, request, why)
     elif request is not None and state is not None and report is not None:
         _begin(draft, state, request, max(report.handover, state.cancelled) + 1)
+
+
+def _of_job(draft: Draft, state: StreamStatus | None) -> Handover | None:
+    """The handover that a lost status has left an `EndStreamJob` of. Its mark may still arrive, unless it is cancelled."""
+    job = draft.observed.jobs.get(STANDBY_JOB)
+    kind, _, number = (job.key if job else "").partition("-")
+    if job is None or kind != "end" or int(number) <= (state.cancelled if state else 0):
+        return None
+    if job.state is JobState.SUCCEEDED:
+        return Handover(phase=HandoverPhase.ENDED, number=int(number))
+    return Handover(phase=HandoverPhase.CANCEL, number=int(number), problem="the operator's status was lost")
 
 
 def _obstacle(draft: Draft, log: Log, request: Request) -> str:

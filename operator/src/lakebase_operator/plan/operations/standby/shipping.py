@@ -9,7 +9,7 @@ from lakebase_operator.api.stream import StreamStatus
 from lakebase_operator.plan.branch.rollout import keep_member
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
-from lakebase_operator.plan.core.seal import awaits_stream, shipper_report
+from lakebase_operator.plan.core.seal import awaits_stream, shipper_report, ships_other_log
 from lakebase_operator.plan.model import RemoveMember
 from lakebase_operator.plan.operations.standby.status import is_current
 from lakebase_operator.resources.shipper import shipper, shipper_name, stream_store
@@ -29,6 +29,10 @@ def keep_stream(draft: Draft, log: Log) -> None:
     if store is None or (state := draft.status.stream) is None or not state.shipper or state.url != store.url:
         if name in draft.observed.members:
             draft.do(RemoveMember(name, volume=True))
+        return
+    if ships_other_log(draft):
+        # A restart would leave it running if the platform refuses the next pod.
+        draft.do(RemoveMember(name, volume=True))
         return
     safekeepers = [grant for grant in stored.safekeepers if grant.disk]
     if not stored.bootstrap.log_created or not safekeepers:
