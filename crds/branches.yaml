@@ -1466,7 +1466,7 @@ spec:
                   verificationProblem:
                     type: string
                   cluster:
-                    description: 'The UUID that this lakebase gets: the identifier of the first request to promote it.'
+                    description: The UUID that this lakebase gets, chosen at the first request to promote it.
                     type: string
                   promotion:
                     description: The request for which the stream is being sealed.

@@ -171,10 +171,12 @@ def test_standby_stays_one_and_its_source_is_fixed_once_it_is_promoted(namespace
         namespace.kubectl("patch", "lakebase/standby", *options, "--type=merge", "--patch", json.dumps(changes))
 
     patch({"spec": {"standby": {"from": "s3://corrected"}}})
-    patch({"status": {"identity": {"cluster": "c", "branch": "b"}}}, "--subresource=status")
+    patch({"status": {"standby": {"source": "s3://corrected", "promotion": "asked"}}}, "--subresource=status")
 
-    with pytest.raises(CommandFailed, match="the standby was promoted"):
-        patch({"spec": {"standby": {"from": "s3://other"}}})
+    for change in ({"from": "s3://other"}, {"of": "00000000-0000-4000-8000-00000000beef"}):
+        with pytest.raises(CommandFailed, match="once a promotion has begun"):
+            patch({"spec": {"standby": change}})
+    patch({"spec": {"standby": {"prove": "never"}}})
     with pytest.raises(CommandFailed, match="neither added nor removed"):
         patch({"spec": {"standby": None}})
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lakebase_operator.cli.kubernetes.redaction import REMOVED, Redaction
-from lakebase_operator.cli.kubernetes.report import Findings, write
+from lakebase_operator.cli.kubernetes.report import Findings, named_secrets, write
 from lakebase_operator.resources.kubernetes.meta import Object
 
 PASSWORD = "Drawn-by the/operator@1"
@@ -128,3 +128,8 @@ def test_documents_lose_postgresqls_log_and_the_queries_for_metrics() -> None:
     document: Object = {"message": log, "data": {"postgres-metrics.toml": 'sql = "select 1"'}}
 
     assert Redaction([]).document(document) == {"message": "full", "data": {"postgres-metrics.toml": REMOVED}}
+
+
+def test_keys_of_a_standby_are_among_the_values_that_are_removed() -> None:
+    """A store's error may repeat them."""
+    assert named_secrets({"spec": {"standby": {"credentials": {"secretName": "west"}}}}) == ["west"]

@@ -2935,7 +2935,7 @@ spec:
                   verificationProblem:
                     type: string
                   cluster:
-                    description: 'The UUID that this lakebase gets: the identifier of the first request to promote it.'
+                    description: The UUID that this lakebase gets, chosen at the first request to promote it.
                     type: string
                   promotion:
                     description: The request for which the stream is being sealed.
@@ -3881,9 +3881,11 @@ spec:
           message: 'spec.bootstrap.restore.owner: it is read once, when the lakebase is made: leave it as it was'
         - rule: has(self.spec.standby) == has(oldSelf.spec.standby)
           message: 'spec.standby: it can be neither added nor removed: use `promote`, or make a new lakebase'
-        - rule: '!(has(self.status) && has(self.status.identity) && has(self.spec.standby) && has(oldSelf.spec.standby)) || self.spec.standby.from
-            == oldSelf.spec.standby.from'
-          message: 'spec.standby.from: the standby was promoted: leave it as it was'
+        - rule: '!(has(self.status) && has(self.status.standby) && has(self.spec.standby) && has(oldSelf.spec.standby)) || ((!has(self.status.standby.promotion)
+            || size(self.status.standby.promotion) == 0) && (!has(self.status.standby.seal) || size(self.status.standby.seal) == 0))
+            || (self.spec.standby.from == oldSelf.spec.standby.from && (has(self.spec.standby.of) ? self.spec.standby.of : '''') ==
+            (has(oldSelf.spec.standby.of) ? oldSelf.spec.standby.of : ''''))'
+          message: 'spec.standby: `from` and `of` cannot change once a promotion has begun: leave them as they were'
     additionalPrinterColumns:
     - name: Phase
       type: string

@@ -370,6 +370,19 @@ def test_psql_has_the_password_of_the_role_that_is_named(scene: Scene) -> None:
     assert re.fullmatch("PGDATABASE=app /.* --username other\n", scene.type("psql", "-U other"))
 
 
+@pytest.mark.parametrize("scene", ["local"], indirect=True)
+def test_psql_explains_that_a_declared_role_has_no_password_yet(scene: Scene) -> None:
+    """Regression: psql was started without one, and reported only that the login failed."""
+    assert "has no password yet" in scene.type("psql", "--user clerk", 1)
+
+
+def test_promote_says_that_the_stored_passwords_replace_those_of_the_source(scene: Scene) -> None:
+    """An outdated copy locks the application out."""
+    play_standby(scene)
+
+    assert "even if the source has newer ones" in scene.type("promote", "--dry-run")
+
+
 def test_dsn_has_the_password_and_the_database_of_a_role(scene: Scene) -> None:
     """Without --user, those of the application user."""
     (scene.directory.secrets / "roles").mkdir()

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 
 from control_plane.clusters import demo
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import StandbyStatus
 from lakebase_operator.cli.local.up import (
     OPERATOR,
     bring_up,
@@ -18,7 +20,7 @@ from lakebase_operator.cli.local.up import (
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
-from lakebase_operator.platform.local.state_files import read_manifest
+from lakebase_operator.platform.local.state_files import read_manifest, write_status
 from lakebase_testing.documents import TOP
 
 
@@ -131,6 +133,20 @@ def test_a_manifest_without_fenced_keeps_the_fence(tmp_path: Path) -> None:
     generations.append(declare(directory, demo(fenced=False)))
     assert not read_manifest(directory).spec.fenced
     assert generations == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("change", [{"from": "s3://other"}, {"of": "00000000-0000-4000-8000-00000000beef"}])
+def test_stream_of_a_standby_is_fixed_once_its_promotion_has_begun(tmp_path: Path, change: dict[str, str]) -> None:
+    """The restore would take another stream than the one that is sealed."""
+    directory, standby = Directory(tmp_path), {"from": "s3://west/demo"}
+    directory.create(Settings("demo", Engine("lakebase", "", "", ""), "s3://bucket/demo"))
+    declare(directory, demo(standby=standby))
+    state = StandbyStatus(source="s3://west/demo", promotion="asked")
+    write_status(directory, None, ClusterStatus(phase="Standby", standby=state))
+
+    assert declare(directory, demo(standby={**standby, "prove": "never"})) == 2
+    with pytest.raises(NotReady, match="once a promotion has begun"):
+        declare(directory, demo(standby=standby | change))
 
 
 def test_rules_of_access_that_an_earlier_release_took_count_after_an_upgrade(tmp_path: Path) -> None:

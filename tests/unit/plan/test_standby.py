@@ -1,17 +1,27 @@
 """A standby that waits, and its promotion, in the simulated world."""
 
+from dataclasses import replace
+
 import pytest
 
 from control_plane.clusters import demo
 from control_plane.world import World
-from lakebase_operator.api.manifest import parse_cluster
+from lakebase_operator.api.cluster import Standby
+from lakebase_operator.api.manifest import ManifestError, parse_cluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import PLANNED
 from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.core.requests import REQUEST_MS_MAX
-from lakebase_operator.plan.model import DeclareDatabase, RequestKind
-from lakebase_operator.plan.operations.standby.step_types import SealJob, StandbyVerificationJob, StreamLookJob
-from lakebase_operator.plan.operations.standby.waiting import LOOK_MS, VERIFICATION_RETRY_MS
+from lakebase_operator.plan.model import DeclareDatabase, JobState, Observed, ObservedJob, RequestKind, Stored
+from lakebase_operator.plan.operations.standby.identity import is_promoted_from, promoted_uuid
+from lakebase_operator.plan.operations.standby.step_types import (
+    STANDBY_JOB,
+    SealJob,
+    StandbyVerificationJob,
+    StreamLookJob,
+)
+from lakebase_operator.plan.operations.standby.waiting import FIRST_LOOK_MS_MAX, LOOK_MS, VERIFICATION_RETRY_MS
+from lakebase_operator.plan.planner import plan
 
 STANDBY = {"from": "s3://west/demo"}
 OTHER = "00000000-0000-4000-8000-00000000beef"
@@ -48,6 +58,12 @@ def test_standby_takes_only_the_login_from_the_bootstrap_of_its_source() -> None
 
     assert (cluster.spec.bootstrap.initdb, cluster.spec.bootstrap.login) == (None, ("shop", "clerk"))
     assert parse_cluster(cluster.model_dump(mode="json", by_alias=True)) == cluster
+
+
+def test_standby_of_an_import_must_name_its_user() -> None:
+    """Regression: an imported role that happened to be named `app` got a new password."""
+    with pytest.raises(ManifestError, match="name its database and owner"):
+        demo(standby=STANDBY, bootstrap={"import": {"from": {"path": "/srv/pgdata"}}})
 
 
 def test_standby_has_no_member_and_looks_once_a_minute() -> None:
@@ -152,3 +168,84 @@ def test_standby_does_not_start_the_data_of_an_earlier_lakebase() -> None:
 
     assert "earlier lakebase" in refusal(world)
     assert world.members.stream.sealed_by is None
+
+
+@pytest.mark.parametrize("has_looked", [False, True])
+def test_one_request_promotes_only_one_of_two_standbys(has_looked: bool) -> None:
+    """Regression: a copy of the resource has the request, too, and took the seal for its own."""
+    first, second = waiting(), waiting()
+    metadata = second.cluster.metadata.model_copy(update={"uid": OTHER})
+    second.cluster = second.cluster.model_copy(update={"metadata": metadata})
+    second.request = first.ask(RequestKind.PROMOTE)
+    assert_promoted(first)
+    second.members.stream.sealed_by = first.members.stream.sealed_by
+    if has_looked:
+        second.reset_status(second.host, ClusterStatus())
+
+    assert ("taken over" if has_looked else "could not be sealed") in refusal(second)
+    assert not second.members.by_name
+
+
+@pytest.mark.parametrize("is_away", [False, True])
+def test_standby_does_not_adopt_the_running_members_of_the_old_primary(is_away: bool) -> None:
+    """Regression: on the way back under the same name, pods that were not deleted yet made the old log writable again."""
+    world = World(demo())
+    world.settle()
+    world.cluster, world.members.stream.is_away = demo(standby=STANDBY), is_away
+
+    world.reset_status(world.host, ClusterStatus())
+    world.rounds(10)
+    world.now += LOOK_MS
+    world.rounds(10)
+
+    assert (world.status.phase, world.status.identity) == ("Standby", None)
+
+
+def promoted() -> World:
+    """A standby that serves, and whose request to promote it is gone."""
+    world = waiting()
+    world.ask(RequestKind.PROMOTE)
+    assert_promoted(world)
+    world.request = None
+    return world
+
+
+def test_standby_does_not_adopt_an_earlier_standby_of_a_stream_that_is_open_again() -> None:
+    """After a move there and back, the third move has the manifest of the first."""
+    world = promoted()
+    world.members.stream.sealed_by = None
+
+    world.reset_status(world.host, ClusterStatus())
+    world.rounds(10)
+    world.members.stream.is_away = True
+    world.now += LOOK_MS
+    world.rounds(10)
+
+    assert (world.status.phase, world.status.identity) == ("Standby", None)
+
+
+@pytest.mark.parametrize("does_look_hang", [False, True])
+def test_promoted_standby_needs_neither_members_nor_the_stream_after_a_lost_status(does_look_hang: bool) -> None:
+    """Regression: it was a standby for good once the old bucket or its keys were gone. Without their Secret, no look starts."""
+    world = promoted()
+    seen = Observed("demo", 1, world.site, None, identity_hint=world.storage.cluster, now_ms=world.now)
+    first = plan(world.cluster, seen).status
+    seen = replace(seen, stored=Stored(first, "1"))
+    [look] = [step for step in plan(world.cluster, seen).steps if isinstance(step, StreamLookJob)]
+    job = ObservedJob(STANDBY_JOB, look.key, JobState.RUNNING if does_look_hang else JobState.FAILED, "no keys")
+
+    later = replace(seen, jobs={STANDBY_JOB: job}, now_ms=world.now + FIRST_LOOK_MS_MAX * does_look_hang)
+    state = plan(world.cluster, later).status.standby
+
+    assert state is not None
+    assert (bool(state.seal), state.cluster) == (True, world.storage.cluster)
+
+
+def test_uuid_of_a_promotion_names_its_stream() -> None:
+    """Promoted lakebases rely on the mark, so it must never change."""
+    declared = Standby.model_validate(STANDBY)
+    cluster = promoted_uuid(declared, "resource", "request")
+
+    assert cluster == "1aa11bbd-9aca-5a16-8f9f-9acb140afdd9"
+    assert is_promoted_from(declared, cluster)
+    assert not is_promoted_from(declared.model_copy(update={"of": OTHER}), cluster)

@@ -71,6 +71,7 @@ RESTORE_FIXED = {"from": "''", "of": "''", "at": "''", "number": "0", "database"
 """The fields of `bootstrap.restore` that cannot change after the restore, each with its empty value in CEL."""
 
 STANDBY_STAYS = "spec.standby: it can be neither added nor removed: use `promote`, or make a new lakebase"
+STANDBY_FIXED = "spec.standby: `from` and `of` cannot change once a promotion has begun: leave them as they were"
 
 _IDENTIFIER = re.compile(r"[a-z_][a-z0-9_]{0,62}")
 _RESERVED = ("postgres", "template0", "template1")
@@ -390,9 +391,13 @@ CHANGES = rules(
     *(_stays_after_restore(name, empty) for name, empty in RESTORE_FIXED.items()),
     ("has(self.spec.standby) == has(oldSelf.spec.standby)", STANDBY_STAYS),
     (
-        "!(has(self.status) && has(self.status.identity) && has(self.spec.standby) && has(oldSelf.spec.standby)) || "
-        "self.spec.standby.from == oldSelf.spec.standby.from",
-        "spec.standby.from: the standby was promoted: leave it as it was",
+        "!(has(self.status) && has(self.status.standby) && has(self.spec.standby) && has(oldSelf.spec.standby)) || "
+        "((!has(self.status.standby.promotion) || size(self.status.standby.promotion) == 0) && "
+        "(!has(self.status.standby.seal) || size(self.status.standby.seal) == 0)) || "
+        "(self.spec.standby.from == oldSelf.spec.standby.from && "
+        "(has(self.spec.standby.of) ? self.spec.standby.of : '') == "
+        "(has(oldSelf.spec.standby.of) ? oldSelf.spec.standby.of : ''))",
+        STANDBY_FIXED,
     ),
 )
 """Rules by which the API server compares a changed spec with the status, which says what is in force."""
@@ -752,6 +757,8 @@ class ClusterSpec(Model):
         standby: Standby | None = info.data.get("standby")
         if standby is None:
             return value
+        if value.import_ is not None and value.login is None:
+            raise ValueError("a promotion sets the password of one user: name its database and owner in import")
         login = {"database": value.login[0], "owner": value.login[1]} if value.login else {}
         return Bootstrap(restore=standby.restore.model_copy(update=login))
 

@@ -121,7 +121,7 @@ class StandbyStatus(OperatorModel):
     """When the last verification ended."""
     verification_problem: str = ""
     cluster: str = ""
-    """The UUID that this lakebase gets: the identifier of the first request to promote it."""
+    """The UUID that this lakebase gets, chosen at the first request to promote it."""
     promotion: str = ""
     """The request for which the stream is being sealed."""
     promotion_ms: int = 0

@@ -14,9 +14,11 @@ NO_LAKEBASE = 66
 class ProgramFailed(Exception):
     """A program failed; the text includes its error output."""
 
-    def __init__(self, message: str, exit_status: int = 1) -> None:
+    def __init__(self, message: str, exit_status: int = 1, output: str = "") -> None:
         super().__init__(message)
         self.exit_status = exit_status
+        self.output = output
+        """Its standard output."""
 
 
 async def run(
@@ -58,5 +60,5 @@ async def run(
     if process.returncode != 0:
         message = (errors or output).decode(errors="replace").strip()
         text = f"{' '.join(command[:3])}: {message[-2000:] or f'exit status {process.returncode}'}"
-        raise ProgramFailed(text, process.returncode or 1)
+        raise ProgramFailed(text, process.returncode or 1, output.decode(errors="replace"))
     return (errors if returns_errors else output).decode(errors="replace")

@@ -32,6 +32,7 @@ _SECRET_FIELDS = (
     "objectStorage.credentials",
     "backup.to.credentials",
     "bootstrap.restore.credentials",
+    "standby.credentials",
     "certificateAuthority",
 )
 _CALL_SECONDS = 30.0

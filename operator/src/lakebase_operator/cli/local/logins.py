@@ -5,11 +5,11 @@ import asyncio
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.users import find_user
 from lakebase_operator.platform.local.directory import Directory
+from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pooler_port
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.user_messages import CommandFailed
 
 
 def declared_login(directory: Directory, endpoint: str, *, pooler: bool, user: str | None) -> Login:
@@ -33,7 +33,7 @@ def declared_login(directory: Directory, endpoint: str, *, pooler: bool, user: s
         failed = target.read_status().reason("StatementFails")
         waits = f"{directory.status_command} shows what the branch is waiting for"
         advice = waits if directory.branch else f"run {directory.up}, which waits until the password is set"
-        raise CommandFailed(
+        raise NotReady(
             f"the PostgreSQL role to connect as has no password yet: {advice if failed is None else failed.message}"
         )
     return login.at(port)

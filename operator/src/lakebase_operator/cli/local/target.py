@@ -34,7 +34,7 @@ from lakebase_operator.platform.local import procfs, state_files
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.branches import change_branch, read_branch
 from lakebase_operator.platform.local.directory import READ_WRITE, Directory
-from lakebase_operator.platform.local.engine import find_postgres
+from lakebase_operator.platform.local.engine import NotReady, find_postgres
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.members import MARK
@@ -96,7 +96,10 @@ class LocalTarget(Target):
     def login(self, *, user: str | None = None) -> Login:
         from lakebase_operator.cli.local.logins import declared_login
 
-        return declared_login(self._directory, READ_WRITE, pooler=False, user=user)
+        try:
+            return declared_login(self._directory, READ_WRITE, pooler=False, user=user)
+        except NotReady as error:
+            raise CommandFailed(str(error)) from error
 
     def declared_spec(self) -> ClusterSpec:
         return Family(self._directory).manifest(self._directory.branch).spec

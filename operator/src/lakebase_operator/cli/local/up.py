@@ -15,7 +15,7 @@ from shlex import quote
 
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.allowed_changes import check_change
-from lakebase_operator.api.cluster import STANDBY_STAYS, LakebaseCluster
+from lakebase_operator.api.cluster import STANDBY_FIXED, STANDBY_STAYS, LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.api.stream import STANDBY_PHASE, sealed_text
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
@@ -306,6 +306,10 @@ def declare(directory: Directory, declared: LakebaseCluster) -> int:
             problems = check_change(known.spec, declared.spec, is_made=is_made, is_declared=state.declared)
         if (known.spec.standby is None) != (declared.spec.standby is None):
             problems = [STANDBY_STAYS]
+        elif (old := known.spec.standby) and (new := declared.spec.standby):
+            is_changed = (old.source, old.of) != (new.source, new.of)
+            if is_changed and (state := present_status(directory).standby) and (state.promotion or state.seal):
+                problems = [STANDBY_FIXED]
         if problems:
             raise NotReady("\n  ".join(["the manifest makes a change that is not allowed:", *problems]))
         # A new generation has failed entries tried again at once. Their cause may have been mended with SQL.
@@ -461,7 +465,9 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
 def _has_looked(status: ClusterStatus) -> bool:
     """Whether this is a waiting standby that has read the stream with its present manifest, or has failed to."""
     state = status.standby
-    return status.phase == STANDBY_PHASE and state is not None and state.generation == status.observed_generation
+    if status.phase != STANDBY_PHASE or state is None or state.seal:
+        return False
+    return state.generation == status.observed_generation
 
 
 def _missing(directory: Directory, status: ClusterStatus) -> tuple[str, ...]:

@@ -111,5 +111,7 @@ def _logins(lakebase: Target) -> Iterator[str]:
         lakebase.login()
     except (CommandFailed, NoPassword):
         yield "the application's user will get a new password, since the source's was not copied here (docs/guides/standby.md)"
+    else:
+        yield "declared users get the passwords that are stored here, even if the source has newer ones"
     if spec.certificate_authority is None:
         yield "clients that verify the server's certificate will need this lakebase's ca.crt"

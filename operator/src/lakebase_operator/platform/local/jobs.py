@@ -24,7 +24,7 @@ from lakebase_operator.resources.backup import (
     restore_arguments,
 )
 from lakebase_operator.resources.initdb import OPTIONS
-from lakebase_operator.resources.job import Access, JobDescription, JobSite, Priority
+from lakebase_operator.resources.job import Access, ExpectedLine, JobDescription, JobSite, Priority
 from lakebase_operator.resources.site import JOBS
 
 _log = logging.getLogger("lakebase.operator")
@@ -41,6 +41,21 @@ _LOWEST = '{ echo 19 >/proc/self/autogroup; chrt --idle --pid 0 $$; } 2>/dev/nul
 WHEN_IDLE = ("setpriv", "--pdeathsig=KILL", "setsid", "sh", "-c", _LOWEST, "sh", *_NICE)
 """Runs the command that follows with the processor time that the members leave, and ends it with its parent."""
 _PRIORITIES = {Priority.USUAL: (), Priority.LOW: _NICE, Priority.IDLE: WHEN_IDLE}
+
+
+async def run_for_line(command: list[str], environment: dict[str, str], expected: ExpectedLine) -> str:
+    """Runs a command that must print a line, and returns the job's report. Raises: ProgramFailed."""
+    pattern = re.compile(expected.pattern, re.MULTILINE)
+    try:
+        output = await run(command, environment)
+    except ProgramFailed as error:
+        # `backup list` prints what it can read, and then fails if any record is damaged. In a pod, too, the line decides.
+        if not (expected.is_report and pattern.search(output := error.output)):
+            raise
+        _log.warning("%s", error)
+    if not (found := pattern.findall(output)):
+        raise ProgramFailed(expected.problem)
+    return "\n".join(found) if expected.is_report else ""
 
 
 class Jobs:
@@ -88,9 +103,7 @@ class Jobs:
         own_key = cluster.spec.object_storage.kms_key if asked.own_store is Access.WRITE else None
         environment = {**job_environment(asked.backup_store, own_key), **(asked.variables or {})}
         if asked.expects is not None:
-            if not (found := re.findall(asked.expects.pattern, await run(command, environment), re.MULTILINE)):
-                raise ProgramFailed(asked.expects.problem)
-            return "\n".join(found) if asked.expects.is_report else ""
+            return await run_for_line(command, environment, asked.expects)
         for major in asked.converts_majors:
             self._programs_of(major)
         await self._make_scratch(job)

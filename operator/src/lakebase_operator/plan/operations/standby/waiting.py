@@ -1,7 +1,8 @@
 """Plans a standby until it has sealed the stream. It has no identity and no member until then, only jobs.
 
 After the seal it begins like any lakebase that is restored from a backup. The seal in the stream outranks the status: a look that
-finds this lakebase's UUID there completes the promotion, also after a lost status or a lost answer.
+finds this lakebase's UUID there completes the promotion, also after a lost status or a lost answer. If the stream
+cannot be read any more, the UUID in the certificate authority tells (`identity.py`).
 """
 
 import re
@@ -19,6 +20,7 @@ from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pending_request, refuse
 from lakebase_operator.plan.model import JobState, RemoveJob, Request, RequestKind
+from lakebase_operator.plan.operations.standby.identity import is_promoted_from, promoted_uuid
 from lakebase_operator.plan.operations.standby.jobs import follow_job
 from lakebase_operator.plan.operations.standby.standby_status import describe_standby
 from lakebase_operator.plan.operations.standby.step_types import (
@@ -33,6 +35,8 @@ from lakebase_operator.resources.backup import VERIFICATION_JOB
 LOOK_MS = 60_000
 JOB_MS_MAX = 300_000
 """After this time a look is begun anew, and a seal is given up."""
+FIRST_LOOK_MS_MAX = 30_000
+"""For this long, a promoted standby that has lost its status waits for a look."""
 VERIFICATION_RETRY_MS = 3_600_000
 _VERIFICATION_MS_MAX = 7 * DAY_MS
 """After this time a verification is begun anew."""
@@ -47,12 +51,11 @@ class _Stream(BaseModel, defer_build=True):
 
 
 def is_waiting(draft: Draft) -> bool:
-    """Whether this is a standby that is not known to be promoted. Members that run show that only its status was lost."""
+    """Whether this is a standby that is not known to be promoted. Members prove nothing: they may be the old primary's."""
     stored, observed = draft.stored, draft.observed
     if draft.kind is not Kind.MAIN or draft.spec.standby is None or stored.identity is not None or observed.copy:
         return False
-    has_members = any(it.running and not it.leaving for it in observed.members.values())
-    return not has_members and not (stored.standby is not None and stored.standby.seal)
+    return stored.standby is None or not stored.standby.seal
 
 
 def keep_waiting(draft: Draft) -> None:
@@ -66,10 +69,10 @@ def keep_waiting(draft: Draft) -> None:
         state = _follow_verification(draft, declared, state)
     if request := pending_request(draft, *RequestKind):
         # A request that has sealed the stream before its status was lost is done.
-        if state.seal and request.id == state.cluster:
+        if state.seal and request.kind is RequestKind.PROMOTE:
             draft.note(last_request=request.id)
         else:
-            state = _take_up(draft, state, request)
+            state = _take_up(draft, declared, state, request)
     draft.note(standby=state)
     describe_standby(draft, state)
 
@@ -79,6 +82,9 @@ def find_own_identity(draft: Draft) -> None:
     state = draft.stored.standby
     if state is None or not state.seal:
         find_identity(draft)
+        return
+    if draft.observed.identity_hint not in ("", state.cluster):
+        draft.wait("bootstrap: data of an earlier lakebase with this name is here: delete it")
         return
     draft.observed = replace(draft.observed, fresh_ids=(state.cluster, *draft.observed.fresh_ids[1:]))
     find_identity(draft)
@@ -94,7 +100,7 @@ def end_waiting(draft: Draft, _log: Log) -> None:
         draft.do(RemoveJob(STANDBY_JOB))
 
 
-def _take_up(draft: Draft, state: StandbyStatus, request: Request) -> StandbyStatus:
+def _take_up(draft: Draft, declared: Standby, state: StandbyStatus, request: Request) -> StandbyStatus:
     is_look = request.kind is RequestKind.LOOK
     if draft.spec.paused:
         why = "the lakebase is paused: set spec.paused to false first"
@@ -111,8 +117,10 @@ def _take_up(draft: Draft, state: StandbyStatus, request: Request) -> StandbySta
     elif not (why := _obstacle(draft, state, request)):
         draft.note(last_request=request.id)
         draft.event("PromotionStarted", f"the stream in {state.source} is being sealed")
-        state = state.but(cluster=state.cluster or request.id, is_planned=request.to == PLANNED)
-        return state.but(promotion=request.id, promotion_ms=draft.observed.now_ms)
+        # The seal of an earlier request may still arrive, so its UUID is kept.
+        if not is_promoted_from(declared, state.cluster):
+            state = state.but(cluster=promoted_uuid(declared, draft.cluster.metadata.uid, request.id))
+        return state.but(promotion=request.id, promotion_ms=draft.observed.now_ms, is_planned=request.to == PLANNED)
     refuse(draft, request, why)
     return state
 
@@ -134,6 +142,10 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     is_due = state.is_look_due or age_ms >= LOOK_MS or not state.looked_ms or state.generation != observed.generation
     key = f"look-{state.looked_ms}-{observed.generation}-{age_ms // JOB_MS_MAX}"
     job = follow_job(draft, STANDBY_JOB, StreamLookJob(declared, key) if is_due else None)
+    has_failed = age_ms >= FIRST_LOOK_MS_MAX if job is None else job.state is JobState.FAILED
+    # A stream that can be read decides, since the authority may be left from an earlier move in the same direction.
+    if has_failed and not state.looked_ms and is_promoted_from(declared, observed.identity_hint):
+        return _sealed(draft, state.but(cluster=observed.identity_hint), "the stream was sealed earlier")
     if job is None:
         return state
     looked_ms = max(observed.now_ms - job.ended_ms, 1)
@@ -147,7 +159,7 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     except ValueError as error:
         return state.but(look_problem=str(error)[:REASON_CHARACTERS])
     by = state.reach.sealed_by if state.reach else ""
-    asked = observed.request.id if observed.request and observed.request.kind is RequestKind.PROMOTE else ""
+    asked = promoted_uuid(declared, draft.cluster.metadata.uid, observed.request.id) if observed.request else ""
     if not by or by not in (state.cluster, observed.identity_hint, asked):
         return state
     complete_ms = state.reach.complete_ms if state.reach else 0
