@@ -20,7 +20,7 @@ from lakebase_operator.platform.history.xid_and_restore_point import find_commit
 from lakebase_operator.platform.local.branches import read_branch
 from lakebase_testing import mistakes
 from lakebase_testing.environment import environment, scratch
-from lakebase_testing.local import LocalLakebase, superuser_dsn
+from lakebase_testing.local import LocalBranch, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import StockServer, base_backup, number, value
 from lakebase_testing.waiting import wait_for
 
@@ -206,6 +206,30 @@ def stock_server() -> Generator[Connection]:
         server.stop()
 
 
+def revert_and_count_reads(lakebase: LocalLakebase, holder: Connection, xid: str, table: str) -> int:
+    """Reverts a mistake in the shop. Returns how many blocks of a table the search has read in its branches."""
+    file, declared = number(holder, f"SELECT pg_relation_filenode('{table}')"), LocalTarget(lakebase.directory).branches
+    buffers = f"SELECT count(*) FROM pg_buffercache WHERE relfilenode = {file} AND relforknumber = 0"
+    # The lock holds the command after its search, while the branches still run.
+    holder.execute("BEGIN; LOCK customers IN SHARE MODE")
+    with lakebase.spawn("revert", xid, "--apply") as command:
+        try:
+            wait_for("the revert to wait for the lock", lambda: command.poll() is not None or value(holder, WAITS), 300)
+            assert command.poll() is None, command.communicate()
+            counts: list[int] = []
+            for name in filter(declared.find, past_branches(lakebase)):
+                with psycopg.connect(LocalBranch(lakebase, name).superuser("postgres")) as branch:
+                    branch.execute("CREATE EXTENSION pg_buffercache")
+                    counts.append(number(branch, buffers))
+        finally:
+            holder.execute("ROLLBACK")
+        _, errors = command.communicate()
+    assert command.returncode == 0, errors
+    assert len(counts) == 2
+    return max(counts)
+
+
+@pytest.mark.promise("A revert takes back one transaction, and keeps all others")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 12))])
 def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
     lakebase: LocalLakebase, app: Connection, seed: int
@@ -213,8 +237,10 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
     """Other transactions run before, across and after the mistake's commit. Even seeds have a failover, and a rewrite.
 
     Every third mistake is a prepared transaction. One table belongs to the application as pg_database_owner.
+    For two seeds in four, a table that nobody changes has so many unvacuumed blocks that the search goes through the WAL, and
+    reads none of them. Otherwise the table is small, and the search by the visibility map reads it whole.
     """
-    random = Random(seed)
+    random, is_by_wal = Random(seed), seed % 4 < 2
     changed, deleted, across, aborted, *others = random.sample(range(mistakes.CUSTOMERS), mistakes.CUSTOMERS)
     earlier = [mistakes.SHOP, *mistakes.statements(random, changed)[:4]]
     wrong, open_ones = mistakes.mistake(random, changed, deleted), mistakes.statements(random, across)
@@ -226,9 +252,13 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
             for statement in statements:
                 commit(connection, statement)
 
+    write([mistakes.wide_table("bystander", 2500 if is_by_wal else 10)])
     write([*earlier, "ALTER TABLE events_early OWNER TO pg_database_owner"])
     # Blocks become all-visible, so that the search leaves some out.
     app.execute("VACUUM (FREEZE) customers, orders, items, events, audit, tags, notes, old_notes")
+    with superuser(lakebase) as connection:
+        # The WAL is read back to such a record, which PostgreSQL itself writes only every 15 s.
+        connection.execute("SELECT pg_log_standby_snapshot()")
     with ThreadPoolExecutor() as threads, lakebase.connect() as slow, lakebase.connect() as failing:
         failing.execute("; ".join(["BEGIN", *mistakes.statements(random, aborted)]).encode())
         writers = [threads.submit(write, statements) for statements in beside]
@@ -253,9 +283,10 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
     with lakebase.connect() as connection:
         assert mistakes.contents(connection) != expected
 
-        stored(lakebase).command("revert", xid, "--apply")
+        reads = revert_and_count_reads(stored(lakebase), connection, xid, "bystander")
 
         assert mistakes.contents(connection) == expected
+        assert reads == (0 if is_by_wal else 10)
 
 
 @pytest.fixture
@@ -485,11 +516,7 @@ def test_history_of_a_table_lists_each_committed_transaction(lakebase: LocalLake
 
 def test_revert_finds_the_blocks_of_an_unvacuumed_table_in_the_wal(lakebase: LocalLakebase, app: Connection) -> None:
     """The table has a block for each row, and too many for the visibility map to be the shorter way."""
-    commit(
-        app,
-        "CREATE TABLE wide (id int PRIMARY KEY, v text) WITH (fillfactor = 10, autovacuum_enabled = off)",
-        "INSERT INTO wide SELECT generate_series(0, 1499), repeat('x', 500)",
-    )
+    commit(app, mistakes.wide_table("wide", 1500))
     present = rows(app, "TABLE wide ORDER BY id")
     xid = commit(
         app,
@@ -533,7 +560,9 @@ def spoil(connection: Connection, schema: str, *statements: str) -> str:
 
 
 def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase) -> None:
-    """With those tables excepted, the preview shows the rest, and changes nothing. Unchanged jobs of pg_cron are no obstacle.
+    """With those tables excepted, the preview shows the rest, and changes nothing.
+
+    Large objects and jobs of pg_cron are obstacles only if the transaction has changed them.
 
     Regression: a branch rewrites the jobs at its start, which hid their change. This test is the last, because with pg_cron
     every branch starts twice.
@@ -544,9 +573,9 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase) -
     lakebase.declare(postgres={"parameters": PARAMETERS | cron})
     with superuser(lakebase) as connection:
         commit(connection, "CREATE EXTENSION pg_cron; SELECT cron.schedule('0 0 29 2 *', 'SELECT 1')")
-        commit(connection, "CREATE UNLOGGED TABLE unlogged ()")
+        commit(connection, "CREATE UNLOGGED TABLE unlogged (); SELECT lo_from_bytea(7, 'right')")
         with_jobs, without = (
-            spoil(connection, "one", "UPDATE cron.job SET command = 'SELECT 2'"),
+            spoil(connection, "one", "UPDATE cron.job SET command = 'SELECT 2'", "SELECT lo_put(7, 0, 'wrong')"),
             spoil(connection, "two"),
         )
 
@@ -558,7 +587,9 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase) -
         named = {line.split(":")[0].strip() for line in errors.splitlines() if re.match(r"  \w+\.\w+: ", line)}
         assert named == {"cron.job", "public.unlogged", *(f"one.{name}" for name in REFUSED)}
         assert "\n  cron.job: the transaction changed pg_cron jobs" in errors
+        assert "\n  the transaction changed large objects" in errors
         assert "  two.plain: 1 row can go back\n" in preview
         assert "It also ran DDL" in preview
         assert rows(connection, "TABLE one.plain UNION ALL TABLE two.plain") == [(2,), (2,)]
         commit(connection, "DROP EXTENSION pg_cron; DROP TABLE public.unlogged; DROP SCHEMA one, two CASCADE")
+        commit(connection, "SELECT lo_unlink(7)")

@@ -49,6 +49,14 @@ INSERT INTO old_notes SELECT n, n % {CUSTOMERS}, 'old' FROM generate_series(0, 2
 """
 
 
+def wide_table(name: str, blocks: int) -> str:
+    """Returns the statements for a table with one row in each block, none of which is vacuumed. It takes little WAL."""
+    return f"""
+        CREATE TABLE {name} (id int PRIMARY KEY, v text) WITH (fillfactor = 10, autovacuum_enabled = off);
+        INSERT INTO {name} SELECT generate_series(0, {blocks - 1}), repeat('x', 500)
+    """
+
+
 def statements(random: Random, customer: int) -> list[str]:
     """Returns one statement of each kind, in random order."""
     own, number = f"customer = {customer}", random.randrange(1, 10**6)
