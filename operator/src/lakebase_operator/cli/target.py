@@ -212,7 +212,7 @@ class Target(Protocol):
         ...
 
     def primary_shell(self) -> AbstractContextManager[PrimaryShell]:
-        """Returns a way to run programs beside the primary. Wakes a sleeping lakebase."""
+        """Returns a way to run programs beside the primary. Wakes a sleeping lakebase, and keeps it awake."""
         ...
 
     def read_password(self, place: str) -> str:

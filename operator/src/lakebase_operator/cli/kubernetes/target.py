@@ -215,13 +215,17 @@ class KubernetesTarget(Target):
         return nullcontext(ask)
 
     def primary_shell(self) -> AbstractContextManager[PrimaryShell]:
+        # Imported late: psycopg would slow the start of other verbs.
+        from lakebase_operator.cli.keep_awake import kept_awake
+
         status, port = self.wake(), PORTS[Port.POSTGRES]
         prefix = ["kubectl", *inside(self.namespace, status.primary, Role.COMPUTE, "--stdin")]
         major, address = status.postgres_major, f"{naming.read_write(self.name)}.{self.namespace}.svc:{port}"
         bin_dir = PodSite.postgres_bin_dir(major)
         # The pod's /tmp is in memory, and smaller than two segments of WAL.
         logins, run = safekeeper_logins(PodSite(""), status), f"{DATA}/run"
-        return nullcontext(PrimaryShell(prefix, None, (), major, bin_dir, run, str(port), address, logins, run))
+        shell = PrimaryShell(prefix, None, (), major, bin_dir, run, str(port), address, logins, run)
+        return kept_awake(self.name, status, shell)
 
     def wake(self) -> ClusterStatus:
         """Returns a status with a primary. Wakes a sleeping lakebase by connecting to its proxy from a page server's pod."""

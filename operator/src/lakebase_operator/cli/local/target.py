@@ -159,6 +159,7 @@ class LocalTarget(Target):
 
     @contextmanager
     def primary_shell(self) -> Generator[PrimaryShell]:
+        from lakebase_operator.cli.keep_awake import kept_awake
         from lakebase_operator.cli.safekeeper_logins import safekeeper_logins
         from lakebase_operator.platform.local.site import LocalSite
 
@@ -173,7 +174,9 @@ class LocalTarget(Target):
             descriptors = [int(link.readlink().name) for link in Path(host).iterdir()]
             address = join_address(settings.loopback, port)
             logins = safekeeper_logins(LocalSite(self._directory, settings), self.read_status())
-            yield PrimaryShell((), environment, descriptors, major, bin_dir, host, socket_port, address, logins)
+            shell = PrimaryShell((), environment, descriptors, major, bin_dir, host, socket_port, address, logins)
+            with kept_awake(self.name, self.read_status(), shell):
+                yield shell
 
     def wake(self, psql: str, environment: Mapping[str, str]) -> None:
         """Connects to a sleeping lakebase, which wakes it, and waits for its primary."""
