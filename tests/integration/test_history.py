@@ -1,6 +1,7 @@
 """`history`, and restores and branches to its entries, on one lakebase with two shards."""
 
 import json
+import re
 from collections.abc import Iterator
 from typing import LiteralString
 
@@ -75,6 +76,8 @@ def test_committed_deeds_are_listed_with_the_names_of_their_time(lakebase: Local
     shown, undoing = zip(*(line.split("  # ") for line in newest.stdout.splitlines()[1:]), strict=True)
     assert [tuple(line.split(maxsplit=4)[3:]) for line in shown] == listed[-2:]
     assert undoing[0].endswith(f" revert --dir {lakebase.directory.root} {listed[-2][0]}")
+    assert "add --table TABLE" in newest.stderr
+    assert re.search(r"as you asked: it begins at \S+ \S+ UTC \(WAL position \S+\)\n", newest.stderr)
     assert history(lakebase, since, "--until", newest.stderr.split()[-1]) == listed[:-2]
     assert history(lakebase, since, "--until", newest.stdout.splitlines()[-1].split("  ")[0]) == listed
     assert "nothing is listed" not in lakebase.command("history").stderr

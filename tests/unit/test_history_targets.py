@@ -1,10 +1,11 @@
-"""The moment of `--before` around `DROP DATABASE`, and when a shard fails."""
+"""The moment of `--before` around `DROP DATABASE`, after a restore, and when a shard fails."""
 
 import asyncio
 import struct
 
 import pytest
 
+from lakebase_operator.api.branch_status import RestoreKind, RestoreRecord
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.api.status import ClusterStatus, ShardGrant
 from lakebase_operator.platform import CallFailed, CallProblem, CallRefused
@@ -20,8 +21,14 @@ _ONCE = {0x800: 0, 0x880: _DROP}
 _TWICE = {0x200: 0, 0x280: 10, 0x880: _DROP}
 
 
-def _before(xid: int, versions: dict[int, int], fault: str = "", horizon: str = "0/100") -> TypedMoment:
-    """The transaction commits at 0/900. fault: that of the second shard."""
+def _before(
+    xid: int,
+    versions: dict[int, int],
+    fault: str = "",
+    horizon: str = "0/100",
+    restores: tuple[RestoreRecord, ...] = (),
+) -> TypedMoment:
+    """The transaction commits at 0/900, in the fifth second. fault: that of the second shard."""
 
     def reply(question: Json) -> Json:
         lsn = parse_lsn(str(question.get("lsn", "0/0")))
@@ -29,7 +36,7 @@ def _before(xid: int, versions: dict[int, int], fault: str = "", horizon: str = 
         note = {"kind": Kind.DROPPED_DATABASE, "xid": _DROP, "database": 7, "lsn": "0/8C0"}
         replies: dict[object, Json] = {
             "extent": {"horizon_lsn": horizon, "newest_lsn": "0/1000", "max_full_xid": 40, "behind": ""},
-            "ends": {"ends": {xid: {"xid": xid, "committed": True, "lsn": "0/900", "time_us": 0}}},
+            "ends": {"ends": {xid: {"xid": xid, "committed": True, "lsn": "0/900", "time_us": 5_000_000}}},
             "notes": {"notes": [{**note, "file": 0, "rows": 0, "name": "", "time_us": 0}], "complete_after": horizon},
             "relation_map": {"map": struct.pack("<4I", 0, 1, PG_DATABASE, PG_DATABASE).hex()},
             "rows": {"rows": rows[-1:], "is_full": False},
@@ -48,7 +55,7 @@ def _before(xid: int, versions: dict[int, int], fault: str = "", horizon: str = 
                 return [reply(question) for question in questions]
 
     shards = tuple(ShardGrant(shard=n, begin=n << 31, end=(n + 1) << 31, generation=1) for n in range(2))
-    return asyncio.run(before_transaction(Servers("demo", ClusterStatus(shards=shards), post), xid))
+    return asyncio.run(before_transaction(Servers("demo", ClusterStatus(shards=shards, restores=restores), post), xid))
 
 
 def test_going_back_to_an_interrupted_drop_is_said() -> None:
@@ -69,3 +76,15 @@ def test_only_a_dropped_database_needs_all_shards(fault: str) -> None:
     assert _before(_OTHER, _ONCE, fault).text == "0/8F8"
     with pytest.raises(CommandFailed, match=r"dropped a database.*demo-ps-1"):
         _before(_DROP, _ONCE, fault)
+
+
+@pytest.mark.parametrize(
+    ("lsn", "finished_ms", "is_warned"), [("0/200", 4000, True), ("0/A00", 6000, False), ("0/80", 4000, False)]
+)
+def test_an_id_from_after_a_recent_restore_comes_with_a_warning(lsn: str, finished_ms: int, is_warned: bool) -> None:
+    """A transaction that the restore discarded may have had the same ID."""
+    record = RestoreRecord(
+        kind=RestoreKind.RESTORE, request="r", from_branch="a", branch="b", lsn=lsn, finished_ms=finished_ms
+    )
+
+    assert ("which that restore discarded" in _before(_OTHER, _ONCE, restores=(record,)).note) == is_warned

@@ -55,6 +55,8 @@ def history(
     ]
     lines = [f"{time:23}  {xid:<11}  {what}" for time, xid, what in [("time", "transaction", "what"), *rows]]
     person.tell("\n".join(lines) if rows else nothing)
+    if table is None:
+        person.remark("small transactions are not listed: to see all that changed a table, add --table TABLE")
     for remark in listing.remarks:
         person.remark(remark)
 

@@ -138,8 +138,10 @@ async def find_span(
     after = horizon if since is None else await _position(servers, since)
     through = newest if until is None else min(newest, await _position(servers, until))
     if min(after, through) < horizon:
-        begins = f": it begins at WAL position {written(horizon)}" if int in (type(since), type(until)) else ""
-        remarks.append(f"the history does not reach as far back as you asked{begins}")
+        begins = f"WAL position {written(horizon)}"
+        if (known := servers.status.history) is not None and known.begins_ms:
+            begins = f"{time_text(known.begins_ms)} ({begins})"
+        remarks.append(f"the history does not reach as far back as you asked: it begins at {begins}")
     return extent, max(after, horizon), through
 
 

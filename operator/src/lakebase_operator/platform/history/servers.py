@@ -124,8 +124,9 @@ class Servers:
     def __init__(self, lakebase: str, status: ClusterStatus | None, post: Post) -> None:
         """Raises: CommandFailed if the lakebase has no page servers."""
         shards = sorted(status.serving_shards if status else (), key=lambda grant: grant.begin)
-        if not shards or (status is not None and status.is_storage_asleep):
+        if status is None or not shards or status.is_storage_asleep:
             raise CommandFailed(f"{lakebase} has no page servers now, so its history cannot be searched")
+        self.status = status
         self.names = [page_server(lakebase, grant.shard) for grant in shards]
         self.first = self.names[0]
         """The page server that has commits, drops and restore points."""

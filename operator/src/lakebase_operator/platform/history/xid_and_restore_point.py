@@ -2,6 +2,8 @@
 
 from collections.abc import Awaitable, Callable
 
+from lakebase_operator.api.quantities import parse_lsn
+from lakebase_operator.plan.cluster.left_moments import done
 from lakebase_operator.platform.history.catalog import DATCONNLIMIT, OID, PG_DATABASE, Catalog, printable
 from lakebase_operator.platform.history.servers import (
     RECORD_ALIGNMENT,
@@ -33,12 +35,13 @@ async def find_commit(servers: Servers, number: int) -> tuple[End, str]:
             f"the history has no commit of transaction {number}{_lag(extent)}: the transaction is older than the "
             "retained history, has not committed, or was discarded by a restore"
         )
+    reuse = _reuse(servers, extent, end)
     if not end.committed:
-        raise CommandFailed(f"transaction {number} was rolled back, so it has changed nothing")
+        raise CommandFailed(f"transaction {number} was rolled back, so it has changed nothing{reuse}")
     which = (
         f"transaction {number}" if end.xid == xid else f"{number} is a subtransaction of transaction {end.xid}, which"
     )
-    committed = f"{which} committed at {time_text(end.time_us // 1000)}"
+    committed = f"{which} committed at {time_text(end.time_us // 1000)}{reuse}"
     if end.lsn - RECORD_ALIGNMENT < extent.horizon_lsn:
         raise CommandFailed(f"{committed}, but the moment before that commit is older than the retained history")
     return end, committed
@@ -131,6 +134,18 @@ async def _first_position(
         middle = (low + high) // 2
         low, high = (low, middle) if holds(await read(middle)) else (middle + 1, high)
     return high
+
+
+def _reuse(servers: Servers, extent: Extent, end: End) -> str:
+    """Returns a warning if a restore in the history came before the transaction: the IDs that it discarded are used again."""
+    for record in done(servers.status.restores):
+        is_recent = record.lsn and parse_lsn(record.lsn) >= extent.horizon_lsn
+        if is_recent and not record.upgraded_to and record.left_ms <= end.time_us // 1000:
+            return (
+                f" (if you noted this ID before the {record.word} of {time_text(record.finished_ms)}, "
+                f"it belonged to another transaction, which that {record.word} discarded)"
+            )
+    return ""
 
 
 def _lag(extent: Extent) -> str:
