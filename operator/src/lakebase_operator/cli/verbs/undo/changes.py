@@ -152,13 +152,8 @@ def find_changes(
     scanned = [table.oid for table in stored if table.oid not in replaced]
     scanned += map(int, after.texts(_CATALOGS))
     _find_places(before, after, xid, _choose_blocks(after, scanned, written))
-    others = set(map(int, after.texts("SELECT DISTINCT writer::text FROM pg_temp.changed"))) - {xid}
-    own = ",".join(map(str, [xid, *(parts(others) if others else ())]))
-    foreign = f"FROM pg_temp.changed WHERE NOT writer = ANY ('{{{own}}}'::xid[])"
-    overwritten = set(map(int, after.texts(f"SELECT DISTINCT relation {foreign}")))
-    after.run(f"DELETE {foreign}")
-    query = "SELECT DISTINCT relation FROM pg_temp.changed"
-    oids = replaced | {int(oid) for session in (before, after) for oid in session.texts(query)}
+    oids, overwritten = _keep_own_rows(before, after, xid, parts)
+    oids |= replaced
     names = after.texts(
         f"SELECT relname FROM pg_class WHERE oid = ANY ({oid_array(sorted(oids - new.keys()))}) ORDER BY 1"
     )
@@ -186,6 +181,20 @@ def find_changes(
     )
     tables = tuple(table for table in changed if table.kind == "r")
     return Changes(before, after, tables, replaced, (*obstacles, *large), tuple(unseen), tuple(map(readable, names)))
+
+
+def _keep_own_rows(
+    before: Session, after: Session, xid: int, parts: Callable[[Collection[int]], Collection[int]]
+) -> tuple[set[int], set[int]]:
+    """Forgets the rows that the later branch has written itself. Returns the tables that still have rows, and those that had such."""
+    lines = after.run("SELECT DISTINCT relation, writer FROM pg_temp.changed")
+    writers = [(int(relation), int(writer)) for relation, writer in (line.split("|") for line in lines)]
+    others = {writer for _, writer in writers} - {xid}
+    own = {xid, *(parts(others) if others else ())}
+    if overwritten := {relation for relation, writer in writers if writer not in own}:
+        after.run(f"DELETE FROM pg_temp.changed WHERE NOT writer = ANY ('{{{','.join(map(str, own))}}}'::xid[])")
+    removed = map(int, before.run("SELECT DISTINCT relation FROM pg_temp.changed"))
+    return {*removed, *(relation for relation, writer in writers if writer in own)}, overwritten
 
 
 def _open_reader(

@@ -16,20 +16,15 @@ _ROUNDS_MAX = 100
 """A step that is left out can stand in the way of others. After this many rounds of that, the command refuses."""
 
 
-def lock_rows(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> None:
-    """Locks the rows that will be changed, and those that restored rows refer to."""
-    for steps in plan:
-        if key := steps.key:
-            same = equal("t", key.columns, key.operators, "(s.new)", key.columns)
-            row = f"SELECT FROM ONLY {steps.table.name} t WHERE {same} FOR UPDATE"
-            live.run(f"SELECT count(*) FROM {steps.name} s, LATERAL ({row}) AS locked WHERE s.became IS NOT NULL")
-    _lock_parents(live, plan, keys)
+def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey], *, locks: bool) -> None:
+    """Finds the place of each row, and marks steps until the others can all be carried out. Raises: CommandFailed.
 
-
-def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> None:
-    """Finds the place of each row, and marks steps until the others can all be carried out. Raises: CommandFailed."""
+    locks: the rows that will be changed, and those that restored rows refer to.
+    """
     for steps in plan:
-        _locate(live, steps)
+        _locate(live, steps, locks=locks)
+    if locks:
+        _lock_parents(live, plan, keys)
     rules = list(_violations(plan, keys, pending=plan))
     _mark(live, rules)
     if any(live.holds(f"EXISTS (SELECT FROM {steps.name} WHERE conflict IS NOT NULL)") for steps in plan):
@@ -68,17 +63,18 @@ def _lock_parents(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKe
             live.run(f"SELECT count(*) FROM ({rows} FOR KEY SHARE OF t) AS locked")
 
 
-def _locate(live: Session, steps: Steps) -> None:
+def _locate(live: Session, steps: Steps, *, locks: bool) -> None:
     table, image = steps.table.name, steps.table.image("t")
     if key := steps.key:
         same = equal("t", key.columns, key.operators, "(s.new)", key.columns)
         # With the texts as a condition of the join, the planner might read the whole table to compare them.
         is_it = f"({image} = s.became) IS TRUE"
-        # Most rows still are where the mistake left them.
-        live.run(f"""
-            UPDATE {steps.name} s SET place = NULL
-            WHERE place IS NOT NULL AND NOT EXISTS (SELECT FROM ONLY {table} t WHERE t.ctid = s.place AND {is_it} OFFSET 0)
-        """)
+        # Most rows still are where the mistake left them. After a wait for a lock, the query may return a newer version.
+        there = f"SELECT t.ctid FROM ONLY {table} t WHERE t.ctid = s.place AND {is_it} {'FOR UPDATE' * locks}"
+        live.run(f"UPDATE {steps.name} s SET place = NULL WHERE place IS NOT NULL AND place IS DISTINCT FROM ({there})")
+        if locks:
+            moved = f"{steps.name} s, LATERAL (SELECT FROM ONLY {table} t WHERE {same} FOR UPDATE) AS locked"
+            live.run(f"SELECT count(*) FROM {moved} WHERE s.place IS NULL AND s.became IS NOT NULL")
         found = f"SET place = t.ctid FROM ONLY {table} t WHERE s.place IS NULL AND {same} AND {is_it}"
     else:
         found = f"""

@@ -283,13 +283,10 @@ def _settle(
     live, records, oids = present.live, present.records, [steps.table.oid for steps in plan]
     if applies:
         records.prepare(present.superuser, plan)
-    if applies:
         _lock_tables(live, plan)
     keys = read_foreign_keys(live, oids)
     _check_owners(present, _touched(live, records, plan, keys))
-    if applies:
-        conflicts.lock_rows(live, plan, keys)
-    conflicts.mark_conflicts(live, plan, keys)
+    conflicts.mark_conflicts(live, plan, keys, locks=applies)
     outcome = replace(outcome, tables=tuple(_count(live, steps) for steps in plan))
     if applies and (skips_conflicts or not outcome.conflicts) and any(table.rows for table in outcome.tables):
         outcome = replace(outcome, reverted_by=records.note_revert(live, plan))

@@ -1,6 +1,5 @@
 """The superuser's sessions with the present and the past. They never plan or write a user's table: see `logins.py`."""
 
-import re
 from collections.abc import Iterable
 
 from psycopg.conninfo import make_conninfo
@@ -13,7 +12,7 @@ from lakebase_operator.platform.user_messages import CommandFailed
 PAST = "the temporary branch"
 OWN_SETTINGS = "SET application_name = 'lakebase undo'; SET array_nulls = on"
 
-_END_OF_COPY = re.compile(rb"^\\\.", re.MULTILINE)
+_END_OF_COPY = b"\n\\."
 
 
 def application_database(target: Target) -> str:
@@ -42,7 +41,7 @@ def copy_rows(source: Session, query: str, destination: Session, table: str) -> 
     source.send(f"COPY ({query}) TO STDOUT")
     for lines in source.stream():
         # No row begins so, but the text of an error could, and psql would take what follows for commands.
-        if _END_OF_COPY.search(lines):
+        if _END_OF_COPY in b"\n" + lines:
             raise CommandFailed(
                 f"{source.side}: reading rows stopped, because a function raised an error or printed a message"
             )

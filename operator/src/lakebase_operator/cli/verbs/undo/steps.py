@@ -51,7 +51,8 @@ def load(live: Session, changes: Changes, then: Table, steps: Steps) -> None:
     # These serve all tables, since each dropped one would keep its locks until the commit.
     live.run("""
         CREATE TEMP TABLE IF NOT EXISTS olds (key text COLLATE "C", image text COLLATE "C", newest tid);
-        CREATE TEMP TABLE IF NOT EXISTS news (LIKE olds)
+        CREATE TEMP TABLE IF NOT EXISTS news (LIKE olds);
+        CREATE INDEX IF NOT EXISTS news_by_place ON pg_temp.news (newest) WHERE newest IS NOT NULL
     """)
     for branch, images in ((changes.before, "pg_temp.olds"), (changes.after, "pg_temp.news")):
         copy_rows(branch, changes.rows(then, f"{key} AS key, {table.image('t')} AS image"), live, images)
@@ -65,10 +66,12 @@ def load(live: Session, changes: Changes, then: Table, steps: Steps) -> None:
         return f"(SELECT *, row_number() OVER (PARTITION BY key) AS n FROM ({rest}) AS rest)"
 
     live.run("ANALYZE pg_temp.olds (key, newest), pg_temp.news (key, newest)")
+    # A hash join would shuffle the rows, and each later pass would then read and write each block of the table many times.
     pairs = f"""
         WITH gone AS ({moved("olds", "news")}), come AS ({moved("news", "olds")})
         SELECT o.image AS was, n.image AS became, true AS is_in_place, newest AS place
-          FROM pg_temp.olds o JOIN pg_temp.news n USING (newest, key) WHERE o.image <> n.image
+          FROM pg_temp.olds o, LATERAL (SELECT image FROM pg_temp.news WHERE newest = o.newest AND key = o.key OFFSET 0) n
+          WHERE o.image <> n.image
         UNION ALL SELECT o.image, n.image, false, NULL
           FROM {only("gone", "come")} o FULL JOIN {only("come", "gone")} n ON o.key = n.key AND o.n = n.n
     """
