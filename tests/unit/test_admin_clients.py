@@ -15,11 +15,12 @@ from typing import TypeVar
 import pytest
 from pydantic import ValidationError
 
-from lakebase_operator.admin_clients import AdminClient, ComputeAgent, Credentials, PageServer, Safekeeper
+from lakebase_operator.admin_clients import AdminClient, ComputeAgent, PageServer, Safekeeper
 from lakebase_operator.api.quantities import NO_LSN
 from lakebase_operator.plan.model import DemoteReply
 from lakebase_operator.plan.reports import CallProblem, ShardRange, Standing, StorageTrouble, StoredShardMap
 from lakebase_operator.platform import CallFailed, admin_replies
+from lakebase_operator.platform.admin_access import Credentials
 
 Member = TypeVar("Member", bound=AdminClient)
 Report = TypeVar("Report")

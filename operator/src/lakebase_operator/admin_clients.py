@@ -8,8 +8,7 @@ calls are described in `docs/reference/admin-api.md`, `docs/reference/pageserver
 import asyncio
 import ssl
 from asyncio.sslproto import SSLProtocol
-from dataclasses import asdict, dataclass
-from pathlib import Path
+from dataclasses import asdict
 from typing import TypeVar
 from urllib.parse import quote, urlencode
 
@@ -68,25 +67,6 @@ _HISTORY_BYTES_MAX = 16 << 20
 
 T = TypeVar("T", bound=BaseModel)
 Report = TypeVar("Report")
-
-
-@dataclass(frozen=True)
-class Credentials:
-    """Files of the operator's certificate."""
-
-    authority: Path
-    certificate: Path
-    key: Path
-
-    def context(self) -> ssl.SSLContext:
-        """Returns a TLS context that presents the certificate and trusts only its authority.
-
-        Raises: OSError, ssl.SSLError where the files cannot be used.
-        """
-        context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH, cafile=str(self.authority))
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.load_cert_chain(self.certificate, self.key)
-        return context
 
 
 class AdminClient:

@@ -3,13 +3,11 @@
 import asyncio
 import ssl
 from collections.abc import Container
-from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 from lakebase_operator.admin_clients import (
     AdminClient,
     ComputeAgent,
-    Credentials,
     PageServer,
     Proxy,
     Reporting,
@@ -17,6 +15,7 @@ from lakebase_operator.admin_clients import (
 )
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
+from lakebase_operator.platform.admin_access import AdminAddress, Credentials
 from lakebase_operator.resources.roles import ROLES, StatusReport
 from lakebase_operator.resources.site import Role
 
@@ -29,16 +28,6 @@ _KINDS = {
     Role.PROXY: Proxy,
     Role.LAKE_REPLICA: ComputeAgent,
 }
-
-
-@dataclass(frozen=True)
-class AdminAddress:
-    """Where the operator finds an admin port."""
-
-    address: str
-    """`host:port`."""
-    server_name: str = ""
-    """The name to verify the certificate against, if `address` has another host, such as a pod's IP address."""
 
 
 class AddressBook(Protocol):

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.admin_clients import Credentials
 from lakebase_operator.api.cluster import SecretReference
 from lakebase_operator.plan.model import Certificates
+from lakebase_operator.platform.admin_access import Credentials
 from lakebase_operator.platform.kubernetes import copied_namespace
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter

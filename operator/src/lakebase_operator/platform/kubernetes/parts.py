@@ -5,10 +5,10 @@ from collections.abc import Callable
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.addresses import join_address
-from lakebase_operator.admin_clients import Credentials
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.clients import AdminAddress, Clients
+from lakebase_operator.platform.admin_access import AdminAddress, Credentials
+from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.certificates import Authority
 from lakebase_operator.platform.kubernetes.exits_of_deleted_pods import ProcessExits

@@ -10,11 +10,10 @@ from pathlib import Path
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.addresses import join_address
-from lakebase_operator.admin_clients import Credentials
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import page_server, pooler, safekeeper
-from lakebase_operator.platform.clients import AdminAddress
+from lakebase_operator.platform.admin_access import AdminAddress, Credentials
 from lakebase_operator.platform.local.backup_store import STORAGE_VARIABLES, backup_directories
 from lakebase_operator.platform.local.certificates import OPERATOR, Authority
 from lakebase_operator.platform.local.confinement import Confinement

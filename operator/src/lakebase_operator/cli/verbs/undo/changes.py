@@ -186,7 +186,10 @@ def find_changes(
 def _keep_own_rows(
     before: Session, after: Session, xid: int, parts: Callable[[Collection[int]], Collection[int]]
 ) -> tuple[set[int], set[int]]:
-    """Forgets the rows that the later branch has written itself. Returns the tables that still have rows, and those that had such."""
+    """Forgets the rows that the later branch has written itself.
+
+    Returns the tables in which the transaction has changed rows, and those to which the branch has written.
+    """
     lines = after.run("SELECT DISTINCT relation, writer FROM pg_temp.changed")
     writers = [(int(relation), int(writer)) for relation, writer in (line.split("|") for line in lines)]
     others = {writer for _, writer in writers} - {xid}
