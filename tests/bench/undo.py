@@ -35,6 +35,8 @@ class Revert:
     """The peak of the command with its psql processes."""
     commit_wait_seconds: float
     """The longest time in which a client got no commit."""
+    mistake_seconds: float
+    """What the wrong UPDATE took."""
 
 
 def measure() -> Generator[Row]:
@@ -61,7 +63,8 @@ def rows(small: list[Revert], large: list[Revert], reads: list[float], many: Rev
         fact("undo-few", few, "s", statistics.median(it.seconds for it in large), 10.0),
         compare("undo-few-ratio", f"{few} ÷ of 0.5 GB", "s", pairs, 1.3, "lower"),
         fact("undo-many", f"reverting {MANY_ROWS:,} rows", "s", many.seconds, 60.0),
-        fact("undo-memory", "that command's memory", "MiB", many.memory_mib, 300.0),
+        fact("undo-mistake", "the wrong UPDATE of these rows", "s", many.mistake_seconds),
+        fact("undo-memory", "the memory of that revert", "MiB", many.memory_mib, 300.0),
         fact("undo-commits", "a client's longest wait for a commit during these reverts", "s", wait_seconds),
     ]
 
@@ -88,9 +91,11 @@ def revert(lakebase: LocalLakebase, table: str, count: int, distance: int) -> Re
     """Spoils so many rows, changes another one afterwards, and times the command that takes the first back."""
     spoiled = f"id = any (array(select generate_series(0, {(count - 1) * distance}, {distance})))"
     with lakebase.connect() as connection, _writer(lakebase) as writer:
+        spoiled_at = time.monotonic()
         with connection.transaction():
             assert connection.execute(f"update {table} set balance = -1 where {spoiled}".encode()).rowcount == count
             xid = str(value(connection, "select pg_current_xact_id()::text"))
+        mistake_seconds = time.monotonic() - spoiled_at
         connection.execute(f"insert into {table} values (-{xid}, 1)".encode())
         writer.wait_more(1)
         lakebase.wait_page_server(0, after_generation=0, timeout_seconds=600)
@@ -108,7 +113,8 @@ def revert(lakebase: LocalLakebase, table: str, count: int, distance: int) -> Re
         as_before = f"select count(*) from {table} where {spoiled} and balance = 0 and note = 'note'"
         assert number(connection, as_before) == count
         assert number(connection, f"select balance from {table} where id = -{xid}") == 1
-        result = Revert(ended_at - began_at, memory_mib, longest_gap(writer.acknowledged(), began_at, ended_at))
+        wait_seconds = longest_gap(writer.acknowledged(), began_at, ended_at)
+        result = Revert(ended_at - began_at, memory_mib, wait_seconds, mistake_seconds)
     _await_removal(lakebase)
     print(f"  {count:,} rows of {table}: {result}", flush=True)
     return result
