@@ -28,7 +28,7 @@ def _before(
     horizon: str = "0/100",
     restores: tuple[RestoreRecord, ...] = (),
 ) -> TypedMoment:
-    """The transaction commits at 0/900, in the fifth second. fault: that of the second shard."""
+    """The transaction commits at 0/900. fault: that of the second shard."""
 
     def reply(question: Json) -> Json:
         lsn = parse_lsn(str(question.get("lsn", "0/0")))
@@ -36,7 +36,7 @@ def _before(
         note = {"kind": Kind.DROPPED_DATABASE, "xid": _DROP, "database": 7, "lsn": "0/8C0"}
         replies: dict[object, Json] = {
             "extent": {"horizon_lsn": horizon, "newest_lsn": "0/1000", "max_full_xid": 40, "behind": ""},
-            "ends": {"ends": {xid: {"xid": xid, "committed": True, "lsn": "0/900", "time_us": 5_000_000}}},
+            "ends": {"ends": {xid: {"xid": xid, "committed": True, "lsn": "0/900", "time_us": 0}}},
             "notes": {"notes": [{**note, "file": 0, "rows": 0, "name": "", "time_us": 0}], "complete_after": horizon},
             "relation_map": {"map": struct.pack("<4I", 0, 1, PG_DATABASE, PG_DATABASE).hex()},
             "rows": {"rows": rows[-1:], "is_full": False},
@@ -78,13 +78,14 @@ def test_only_a_dropped_database_needs_all_shards(fault: str) -> None:
         _before(_DROP, _ONCE, fault)
 
 
-@pytest.mark.parametrize(
-    ("lsn", "finished_ms", "is_warned"), [("0/200", 4000, True), ("0/A00", 6000, False), ("0/80", 4000, False)]
-)
-def test_an_id_from_after_a_recent_restore_comes_with_a_warning(lsn: str, finished_ms: int, is_warned: bool) -> None:
-    """A transaction that the restore discarded may have had the same ID."""
+@pytest.mark.parametrize("kind", [RestoreKind.RESTORE, RestoreKind.UNDO])
+@pytest.mark.parametrize(("parting", "is_warned"), [("0/200", True), ("0/A00", False), ("0/80", False)])
+def test_an_id_that_a_left_state_may_have_used_comes_with_a_warning(
+    kind: RestoreKind, parting: str, is_warned: bool
+) -> None:
+    """Both states assign the same IDs after they have parted. After an undo, the commit is older than the record."""
     record = RestoreRecord(
-        kind=RestoreKind.RESTORE, request="r", from_branch="a", branch="b", lsn=lsn, finished_ms=finished_ms
+        kind=kind, request="r", from_branch="a", branch="b", lost_after_lsn=parting, finished_ms=4000
     )
 
-    assert ("which that restore discarded" in _before(_OTHER, _ONCE, restores=(record,)).note) == is_warned
+    assert (f"which that {record.word} discarded" in _before(_OTHER, _ONCE, restores=(record,)).note) == is_warned

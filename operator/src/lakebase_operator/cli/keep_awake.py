@@ -1,23 +1,30 @@
-"""Keeps a lakebase from falling asleep while a command works beside its primary."""
+"""Keeps a lakebase from falling asleep while a command works beside its primary, unless `postgres` is a monitoring role."""
 
 from collections.abc import Generator
 from contextlib import contextmanager
 
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.cli.target import PrimaryShell
+from lakebase_operator.cli.target import PrimaryShell, Target
 from lakebase_operator.cli.verbs.migrate.psql import Database, Session
+from lakebase_operator.platform.user_messages import CommandFailed
 
 
 @contextmanager
-def kept_awake(name: str, status: ClusterStatus, shell: PrimaryShell) -> Generator[PrimaryShell]:
+def kept_awake(target: Target, shell: PrimaryShell) -> Generator[PrimaryShell]:
     """Yields the shell, whose primary would otherwise be removed between two sessions. Raises: CommandFailed."""
     # Only a lakebase with `sleepAfter` has this condition.
-    if all(condition.type != "Asleep" for condition in status.conditions):
+    if all(condition.type != "Asleep" for condition in target.read_status().conditions):
         yield shell
         return
-    where = make_conninfo(host=shell.host, port=shell.port, user="postgres", dbname="postgres")
-    with Session(shell, Database(name, where)) as session:
+    server = Database(target.name, make_conninfo(host=shell.host, port=shell.port, user="postgres"))
+    try:
+        session = Session(shell, server.named("postgres"))
+    except CommandFailed:
+        # A user may have dropped that database.
+        if (login := target.accepted_spec().bootstrap.login) is None:
+            raise
+        session = Session(shell, server.named(login[0]))
+    with session:
         session.run("SET application_name = 'lakebase keep-awake'")
         yield shell

@@ -225,7 +225,7 @@ class KubernetesTarget(Target):
         # The pod's /tmp is in memory, and smaller than two segments of WAL.
         logins, run = safekeeper_logins(PodSite(""), status), f"{DATA}/run"
         shell = PrimaryShell(prefix, None, (), major, bin_dir, run, str(port), address, logins, run)
-        return kept_awake(self.name, status, shell)
+        return kept_awake(self, shell)
 
     def wake(self) -> ClusterStatus:
         """Returns a status with a primary. Wakes a sleeping lakebase by connecting to its proxy from a page server's pod."""

@@ -175,7 +175,7 @@ class LocalTarget(Target):
             address = join_address(settings.loopback, port)
             logins = safekeeper_logins(LocalSite(self._directory, settings), self.read_status())
             shell = PrimaryShell((), environment, descriptors, major, bin_dir, host, socket_port, address, logins)
-            with kept_awake(self.name, self.read_status(), shell):
+            with kept_awake(self, shell):
                 yield shell
 
     def wake(self, psql: str, environment: Mapping[str, str]) -> None:

@@ -137,13 +137,12 @@ async def _first_position(
 
 
 def _reuse(servers: Servers, extent: Extent, end: End) -> str:
-    """Returns a warning if a restore in the history came before the transaction: the IDs that it discarded are used again."""
+    """Returns a warning if a restore or its undo has left a state that may have given the same ID to another transaction."""
     for record in done(servers.status.restores):
-        is_recent = record.lsn and parse_lsn(record.lsn) >= extent.horizon_lsn
-        if is_recent and not record.upgraded_to and record.left_ms <= end.time_us // 1000:
+        if record.lost_after_lsn and extent.horizon_lsn <= parse_lsn(record.lost_after_lsn) < end.lsn:
             return (
                 f" (if you noted this ID before the {record.word} of {time_text(record.finished_ms)}, "
-                f"it belonged to another transaction, which that {record.word} discarded)"
+                f"it may have belonged to another transaction, which that {record.word} discarded)"
             )
     return ""
 
