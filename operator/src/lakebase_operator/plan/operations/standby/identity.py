@@ -1,17 +1,18 @@
 """The UUID that a standby gets at its promotion. It goes into the seal, and into the certificate authority."""
 
-import uuid
+from hashlib import sha256
 
 from lakebase_operator.api.cluster import Standby
 
 _MARK_CHARACTERS = 12
-"""The last group of the UUID. The other 74 random bits tell standbys apart."""
+"""The last group of the UUID. The other 72 free bits tell standbys apart."""
 
 
 def promoted_uuid(declared: Standby, resource_uid: str, request: str) -> str:
     """Differs for a copy of the resource, even with the same request. On one machine, no request reaches two standbys."""
-    own = uuid.uuid5(uuid.NAMESPACE_URL, f"{resource_uid} {request}")
-    return str(own)[:-_MARK_CHARACTERS] + _mark(declared)
+    own = sha256(f"{resource_uid} {request}".encode()).hexdigest()
+    # Version 8 of RFC 9562, whose bits the application defines.
+    return f"{own[:8]}-{own[8:12]}-8{own[12:15]}-8{own[15:18]}-{_mark(declared)}"
 
 
 def is_promoted_from(declared: Standby, cluster: str) -> bool:
@@ -20,4 +21,4 @@ def is_promoted_from(declared: Standby, cluster: str) -> bool:
 
 
 def _mark(declared: Standby) -> str:
-    return uuid.uuid5(uuid.NAMESPACE_URL, f"{declared.source} {declared.of}").hex[-_MARK_CHARACTERS:]
+    return sha256(f"{declared.source} {declared.of}".encode()).hexdigest()[:_MARK_CHARACTERS]
