@@ -25,9 +25,10 @@ PARAMETERS = {"max_connections": "60", "autovacuum_freeze_max_age": "100000"}
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
-    """One lakebase with a replica, a pooler and a lakehouse for all tests."""
+    """One lakebase with a replica, a pooler, a lakehouse and a stream of WAL for all tests."""
     with LocalLakebase(replicas=1, up=False) as lakebase:
         lakebase.change(lakehouse={"to": {"url": (lakebase.root / "lake").as_uri()}})
+        lakebase.change(backup={"to": {"url": (lakebase.root / "backups").as_uri()}, "prove": "never", "stream": True})
         # Low limits, which the tests of alerts can reach quickly.
         lakebase.change(pooler={}, postgres={"parameters": PARAMETERS})
         lakebase.up()

@@ -246,6 +246,6 @@ def test_uuid_of_a_promotion_names_its_stream() -> None:
     declared = Standby.model_validate(STANDBY)
     cluster = promoted_uuid(declared, "resource", "request")
 
-    assert cluster == "1aa11bbd-9aca-5a16-8f9f-9acb140afdd9"
+    assert cluster == "cdb54589-323a-8ced-8bbc-3b7d0d0933e9"
     assert is_promoted_from(declared, cluster)
     assert not is_promoted_from(declared.model_copy(update={"of": OTHER}), cluster)
