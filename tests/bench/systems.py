@@ -23,7 +23,7 @@ from bench.rig import cloud
 from bench.rig.nodes import Rig
 from bench.usage import Usage, of_processes
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import Compute
+from lakebase_operator.api.compute import Compute
 from lakebase_testing import procfs
 from lakebase_testing.certificates import Authority
 from lakebase_testing.environment import Unavailable, as_ordinary_user, give_to_postgres, scratch

@@ -16,7 +16,7 @@ from typing import cast
 import pytest
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import SecretReference
+from lakebase_operator.api.object_storage import SecretReference
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed

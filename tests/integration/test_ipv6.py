@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from lakebase_operator.addresses import IpFamily
-from lakebase_operator.api.cluster import Services
+from lakebase_operator.api.services import Services
 from lakebase_operator.api.status import SafekeeperGrant
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.resources.safekeeper import safekeeper

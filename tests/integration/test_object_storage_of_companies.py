@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from lakebase_operator.api.cluster import ObjectStorage, SecretReference
+from lakebase_operator.api.object_storage import ObjectStorage, SecretReference
 from lakebase_operator.plan.model import StoreAnswer
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.storage import environment as environment_for

@@ -18,8 +18,9 @@ import pytest
 from pydantic import TypeAdapter
 
 from lakebase_operator.addresses import IpFamily
-from lakebase_operator.api.cluster import LakebaseCluster, Services
+from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.proxy import PoolerReport, ProxyReport, Route, Target
+from lakebase_operator.api.services import Services
 from lakebase_operator.api.status import Identity
 from lakebase_operator.platform.declared_roles import ensure_pooler
 from lakebase_operator.proxy.pgbouncer_handover import LIBRARY_VARIABLE

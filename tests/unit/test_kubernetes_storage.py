@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from lakebase_operator.api.cluster import ObjectStorage, SecretReference
+from lakebase_operator.api.object_storage import ObjectStorage, SecretReference
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.storage import environment, qualify_endpoint
 from lakebase_operator.resources.kubernetes.meta import Owner

@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import ObjectStorage, SecretReference
+from lakebase_operator.api.object_storage import ObjectStorage, SecretReference
 from lakebase_operator.handlers import Fleet
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.settings import read_settings

@@ -9,7 +9,7 @@ from pydantic import ValidationError
 from control_plane.scenes import look, serving, with_commit, with_compute, with_status
 from control_plane.world import World
 from lakebase_operator.api.branch import BranchCompute
-from lakebase_operator.api.cluster import SPARES_MAX, Compute
+from lakebase_operator.api.compute import SPARES_MAX, Compute
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import ClusterStatus, FailoverCause, FailoverPhase
 from lakebase_operator.cli.kubernetes.render import objects_of

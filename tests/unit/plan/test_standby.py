@@ -6,7 +6,7 @@ import pytest
 
 from control_plane.clusters import demo
 from control_plane.world import World
-from lakebase_operator.api.cluster import Standby
+from lakebase_operator.api.bootstrap import Standby
 from lakebase_operator.api.manifest import ManifestError, parse_cluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import PLANNED

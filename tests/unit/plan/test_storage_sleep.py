@@ -7,7 +7,7 @@ import pytest
 from control_plane.acts import BACKUP, DEEPLY_SLEEPY, SLEEPY
 from control_plane.scenes import look, made_once, serving
 from control_plane.world import World
-from lakebase_operator.api.cluster import Compute
+from lakebase_operator.api.compute import Compute
 from lakebase_operator.plan.branch_model import FlushLayers
 from lakebase_operator.plan.model import Observed, RemoveMember, RequestKind
 from lakebase_operator.plan.operations.sleep.storage import UPKEEP_EVERY_MS, UPKEEP_MS

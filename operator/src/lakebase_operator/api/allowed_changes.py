@@ -7,8 +7,9 @@ too.
 from collections.abc import Iterator
 from typing import cast
 
+from lakebase_operator.api.bootstrap import RESTORE_FIXED, Bootstrap
 from lakebase_operator.api.branch import FIXED, BranchSpec
-from lakebase_operator.api.cluster import RESTORE_FIXED, Bootstrap, ClusterSpec
+from lakebase_operator.api.cluster import ClusterSpec
 
 _STATEMENTS = "initdb.postInitSQL"
 

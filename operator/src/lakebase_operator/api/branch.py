@@ -4,26 +4,17 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from lakebase_operator.api.cluster import (
-    PERIOD_MS_MAX,
-    REPLICAS_MAX,
-    SHARDS_MAX,
-    TEXTS_MAX,
-    UUID_PATTERN,
-    ClusterSpec,
-    HostedBranch,
-    PageServers,
-    Parameters,
-    Retention,
-    Services,
-    SpareCount,
-)
+from lakebase_operator.api.bootstrap import UUID_PATTERN
+from lakebase_operator.api.cluster import PERIOD_MS_MAX, SHARDS_MAX, ClusterSpec, HostedBranch, PageServers, Retention
+from lakebase_operator.api.compute import REPLICAS_MAX, SpareCount
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.majors import Major
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.point_in_time import MOMENT_PATTERN, check_moment
+from lakebase_operator.api.postgres import TEXTS_MAX, Parameters
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, within
+from lakebase_operator.api.services import Services
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import CLUSTER_PATTERN, check_cluster_name
 

@@ -1,7 +1,8 @@
 """The engine's arguments for a backup, a verification and a restore, without the program. Platforms add their own paths."""
 
 from lakebase_operator.api.backup import DAY_MS, Backup
-from lakebase_operator.api.cluster import ClusterSpec, Restore
+from lakebase_operator.api.bootstrap import Restore
+from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import Identity
 
 BACKUP_JOB = "backup"

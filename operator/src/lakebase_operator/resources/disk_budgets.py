@@ -7,7 +7,7 @@ the operator restarts no member.
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from lakebase_operator.api.cluster import Compute
+from lakebase_operator.api.compute import Compute
 from lakebase_operator.api.engine_config import DURABLE_LAG_BYTES_DEFAULT
 from lakebase_operator.resources.member_manifest import table
 from lakebase_operator.resources.wal_limits import backpressure, bytes_of, settings

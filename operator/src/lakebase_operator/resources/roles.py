@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Protocol
 
-from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage
+from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.lakehouse import MirrorReport
+from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.api.stream import ShipperReport
 from lakebase_operator.resources.kubernetes import templates
 from lakebase_operator.resources.shipper import shipper_template, stream_store

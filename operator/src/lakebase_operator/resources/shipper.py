@@ -5,8 +5,10 @@ from dataclasses import replace
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Volume
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.compute import Volume
 from lakebase_operator.api.container import Resources
+from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.resources.kubernetes.object_storage import started_with
 from lakebase_operator.resources.kubernetes.templates import Defaults, Template

@@ -15,7 +15,8 @@ from shlex import quote
 
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.allowed_changes import check_change
-from lakebase_operator.api.cluster import STANDBY_FIXED, STANDBY_STAYS, LakebaseCluster
+from lakebase_operator.api.bootstrap import STANDBY_FIXED, STANDBY_STAYS
+from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.api.stream import STANDBY_PHASE, sealed_text
 from lakebase_operator.cli.local.branches import apply_branches, check_branches

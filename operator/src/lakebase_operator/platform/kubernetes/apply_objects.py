@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import IpFamilyPolicy, Volume
+from lakebase_operator.api.compute import Volume
 from lakebase_operator.api.quantities import format_size
+from lakebase_operator.api.services import IpFamilyPolicy
 from lakebase_operator.platform.kubernetes.api import REFUSALS, Api, ApiFailed, key_of
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_left_over, is_ours
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, metadata

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import SecretReference
+from lakebase_operator.api.object_storage import SecretReference
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.admin_access import Credentials
 from lakebase_operator.platform.kubernetes import copied_namespace

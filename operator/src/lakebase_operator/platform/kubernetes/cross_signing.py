@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from lakebase_operator.api.cluster import SecretReference
+from lakebase_operator.api.object_storage import SecretReference
 from lakebase_operator.plan.model import ObservedSigner
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.watch_cache import texts_of

@@ -5,7 +5,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.addresses import IpFamily, family_of
-from lakebase_operator.api.cluster import Services
+from lakebase_operator.api.services import Services
 from lakebase_operator.plan.model import Endpoints
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pod_status import addresses_of

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from lakebase_operator.api.cluster import ObjectStorage, SecretReference
+from lakebase_operator.api.object_storage import ObjectStorage, SecretReference
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.watch_cache import texts_of
 from lakebase_operator.resources.kubernetes.meta import Owner

@@ -4,10 +4,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from lakebase_operator.api.branch import Branch
-from lakebase_operator.api.cluster import LakebaseCluster, ObjectStorage
+from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.lakehouse import Lakehouse, LakeStorage
 from lakebase_operator.api.manifest import ManifestError, read_cluster, read_manifests
-from lakebase_operator.api.object_storage import check_object_storage
+from lakebase_operator.api.object_storage import ObjectStorage, check_object_storage
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady, find_engine
 from lakebase_operator.platform.local.state_files import read_manifest

@@ -9,7 +9,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.addresses import IpFamily, family_of
-from lakebase_operator.api.cluster import ReadService, Service, Services, ServiceType, SessionAffinity
+from lakebase_operator.api.services import ReadService, Service, Services, ServiceType, SessionAffinity
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port, Role

@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import Declared, Volume
+from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.compute import Volume
 from lakebase_operator.api.status import Identity
 from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes, reader_certificate, shell
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object

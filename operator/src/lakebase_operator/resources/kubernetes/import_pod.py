@@ -8,7 +8,8 @@ import re
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import Declared, VolumeClaimReference
+from lakebase_operator.api.bootstrap import VolumeClaimReference
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import Identity
 from lakebase_operator.resources.backup import restore_arguments
 from lakebase_operator.resources.initdb import OPTIONS

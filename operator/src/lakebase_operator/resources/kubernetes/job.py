@@ -7,7 +7,8 @@ declares for page servers, since they do similar work. So they are accepted in e
 from collections.abc import Mapping, Sequence
 from typing import cast
 
-from lakebase_operator.api.cluster import ClusterSpec, Resources
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.container import Resources
 from lakebase_operator.resources.kubernetes.meta import Object, new_object
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.pod import CONTAINER_SECURITY, certificate, pod_basics, resources

@@ -8,7 +8,8 @@ from collections.abc import Callable
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import Declared, ObjectStorage
+from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.resources.job import Access, JobDescription, JobSite
 from lakebase_operator.resources.kubernetes.job import (
     SCRATCH,

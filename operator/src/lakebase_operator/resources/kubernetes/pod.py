@@ -8,7 +8,8 @@ from fractions import Fraction
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import ClusterSpec, Volume
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.compute import Volume
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.lakehouse import CATALOG_PREFIX
 from lakebase_operator.api.quantities import format_size, parse_quantity

@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from pydantic import TypeAdapter
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import ObjectStorage, Resources
+from lakebase_operator.api.container import Resources
+from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.resources.kubernetes.job import job_spec, place
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage

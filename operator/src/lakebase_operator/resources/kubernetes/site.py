@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from lakebase_operator.addresses import ANY_ADDRESS, ANY_IPV4, IpFamily
-from lakebase_operator.api.cluster import Services
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
+from lakebase_operator.api.services import Services
 from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Place, Port, Role
 

@@ -4,9 +4,11 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Volume
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.compute import Volume
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.lakehouse import Lakehouse, LakeStorage
+from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import shortest
 from lakebase_operator.resources.kubernetes.object_storage import started_with

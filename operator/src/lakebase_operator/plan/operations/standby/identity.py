@@ -2,7 +2,7 @@
 
 from hashlib import sha256
 
-from lakebase_operator.api.cluster import Standby
+from lakebase_operator.api.bootstrap import Standby
 
 _MARK_CHARACTERS = 12
 """The last group of the UUID. The other 72 free bits tell standbys apart."""

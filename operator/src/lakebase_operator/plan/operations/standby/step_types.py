@@ -3,8 +3,10 @@
 from dataclasses import dataclass
 
 from lakebase_operator.api.backup import Backup, BackupStorage
-from lakebase_operator.api.cluster import Declared, ObjectStorage, Standby
+from lakebase_operator.api.bootstrap import Standby
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.majors import MAJORS
+from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.resources.backup import VERIFICATION_JOB, verification_arguments

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pydantic import BaseModel, ValidationError
 
 from lakebase_operator.api.backup import DAY_MS, VerificationInterval
-from lakebase_operator.api.cluster import UUID_PATTERN, Standby
+from lakebase_operator.api.bootstrap import UUID_PATTERN, Standby
 from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
 from lakebase_operator.api.status import Refusal
 from lakebase_operator.api.stream import PLANNED, StandbyStatus, StreamReach
