@@ -4,28 +4,16 @@ import re
 import shutil
 import time
 from contextlib import ExitStack
-from datetime import datetime
 from pathlib import Path
 
 import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from lakebase_testing.clients import Inserters, create_table, stored_ids
+from lakebase_testing.clients import Inserters, stored_ids
 from lakebase_testing.local import LocalLakebase
+from lakebase_testing.regions import acknowledged_before, reported_moment, start_streaming
 from lakebase_testing.waiting import wait_for
-
-# The wall clock may be slewed against the monotonic one while the test runs.
-CLOCK_SECONDS = 0.05
-
-
-def start_streaming(east: LocalLakebase, url: str) -> None:
-    """Starts the lakebase, and makes a table that only the stream has."""
-    east.change(backup={"to": {"url": url}, "schedule": "0 0 29 2 *", "prove": "never", "stream": True})
-    east.up()
-    east.wait_status("the stream", lambda status: status.holds("Streaming"))
-    with east.connect() as connection:
-        create_table(connection)
 
 
 @pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
@@ -34,7 +22,7 @@ def test_standby_has_all_commits_up_to_the_reported_moment_and_the_source_fences
     url = f"file://{tmp_path}/backups"
     with LocalLakebase(up=False, replicas=0) as east, LocalLakebase(up=False, replicas=0) as west:
         start_streaming(east, url)
-        dsn, epoch = east.dsn(), time.time() - time.monotonic()
+        dsn = east.dsn()
         with Inserters(lambda: dsn) as inserters:
             west.change(standby={"from": url, "prove": "never"})
             assert "standby: no server runs" in west.up().stdout
@@ -42,16 +30,14 @@ def test_standby_has_all_commits_up_to_the_reported_moment_and_the_source_fences
             assert re.search(r"stream +file://\S+ is \d\.\d s behind", east.command("status").stdout)
             assert re.search(r"is a standby.*was \d+\.\d s behind", west.command("status").stdout, re.DOTALL)
             wait_for("200 ids", lambda: inserters.count() >= 200)
-            killed_at = time.monotonic()
+            killed_at = time.time()
             east.kill_everything()
 
         said = west.command("promote", "--yes").stdout
 
-        reported = re.search(r"promoted: .*before (\S+)", said)
-        assert reported is not None, said
         assert "new password" not in said
-        complete_at = datetime.fromisoformat(reported[1]).timestamp() - epoch
-        promised = {it.id for it in inserters.acknowledged() if it.received_at < complete_at - CLOCK_SECONDS}
+        complete_at = reported_moment(said)
+        promised = acknowledged_before(inserters, complete_at)
         with psycopg.connect(make_conninfo(west.dsn(), password=conninfo_to_dict(dsn)["password"])) as connection:
             assert set() < promised <= stored_ids(connection)
             connection.execute("create table written_in_the_west ()")
