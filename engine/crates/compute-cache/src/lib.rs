@@ -48,5 +48,5 @@ pub use crate::{
     pages::{BaseBackup, BaseBackupError, LogTooShort, PagesCommand, PagesThread, UploadedFiles, UploadedMaps},
     replica_base::{ReplicaBase, ReplicaBaseError},
     slot_wal::{SlotWal, SlotWalFetch},
-    view::CacheView,
+    view::{CacheView, WorkingSetQuery},
 };

@@ -12,6 +12,15 @@ use compute_postgres::SharedBlocks;
 
 use crate::backpressure::{Lag, Throttle};
 
+/// How the working set is to be measured.
+#[derive(Clone, Copy, Debug)]
+pub struct WorkingSetQuery {
+    /// How long a block belongs to it after it was read.
+    pub window: Duration,
+    /// Whether the other blocks leave the kernel's cache.
+    pub releases_rest: bool,
+}
+
 /// Values for the status and the metrics. One view outlives all runs of PostgreSQL.
 #[derive(Debug, Default)]
 pub struct CacheView {
@@ -23,6 +32,8 @@ pub struct CacheView {
     spills: AtomicU64,
     pages_in_memory: AtomicU64,
     scratch_bytes: AtomicU64,
+    working_set_query: Mutex<Option<WorkingSetQuery>>,
+    working_set_bytes: Mutex<Option<u64>>,
     /// The caches, running or ended, that have objects in object storage.
     pub(crate) scratch_spaces: AtomicU64,
 }
@@ -49,6 +60,20 @@ impl CacheView {
             page_time: Duration::from_nanos(self.page_time_ns.load(Relaxed)),
         };
         (lag, throttle)
+    }
+
+    /// Has the working set measured from now on. Returns its bytes; `None` before the first measurement.
+    pub fn ask_working_set(&self, query: WorkingSetQuery) -> Option<u64> {
+        *self.working_set_query.lock().unwrap_or_else(PoisonError::into_inner) = Some(query);
+        *self.working_set_bytes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn working_set_query(&self) -> Option<WorkingSetQuery> {
+        *self.working_set_query.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_working_set_bytes(&self, bytes: Option<u64>) {
+        *self.working_set_bytes.lock().unwrap_or_else(PoisonError::into_inner) = bytes;
     }
 
     /// Waits for the removal of the scratch objects of caches that have ended, but only for half a second: a page server that has

@@ -28,6 +28,7 @@ mod replay_lag;
 mod routes;
 mod shard_map;
 mod status;
+mod usage;
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -52,6 +53,7 @@ pub use crate::{
     page_service_config::{BackpressureConfig, CACHE_BYTES_MIN},
     routes::Demoted,
     status::StatusBody,
+    usage::Usage,
 };
 
 /// The running program, even if its file was replaced by a newer one.

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     shard_map::{ShardMap, ShardMapRefused},
     status::{self, Status},
+    usage::{self, Usage, UsageQuery},
 };
 
 /// Why the agent refuses a grant.
@@ -112,6 +113,7 @@ pub fn routes(log: LogId, status: Status, activity: ActivityReader, ask: Arc<dyn
     Router::new()
         .route("/v1/status", get(show_status))
         .route("/v1/activity", get(show_activity))
+        .route("/v1/usage", post(measure_usage))
         .route("/v1/grant", post(take_grant))
         .route("/v1/demote", post(demote))
         .route("/v1/shards", put(replace_shards))
@@ -144,6 +146,20 @@ async fn show_activity(
     spawned.map_err(|error| ApiError::unavailable(format!("start a thread: {error}")))?;
     let activity = answer.await.map_err(|_| ApiError::unavailable("the agent is stopping"))?;
     activity.map(Json).map_err(|error| ApiError::unavailable(format!("read the activity: {error}")))
+}
+
+async fn measure_usage(State(shared): State<Shared>, body: Unread) -> Result<Json<Usage>, ApiError> {
+    // Only for the caller that manages the compute: the query decides what stays in the kernel's cache.
+    let query: UsageQuery = body.authorized(Call::Grant, shared.log).await?;
+    let (reply, answer) = oneshot::channel();
+    // On a thread, like the activity: a machine may have thousands of processes.
+    let read = move || {
+        let _caller_gone = reply.send(usage::measure(&query, shared.status.cache()));
+    };
+    let spawned = thread::Builder::new().name("usage".to_owned()).spawn(read);
+    spawned.map_err(|error| ApiError::unavailable(format!("start a thread: {error}")))?;
+    let usage = answer.await.map_err(|_| ApiError::unavailable("the agent is stopping"))?;
+    usage.map(Json).map_err(|error| ApiError::unavailable(format!("read the usage: {error}")))
 }
 
 #[derive(Debug, Deserialize)]

@@ -20,6 +20,7 @@ pub(crate) fn run() -> CommandResult {
         "BranchList": schema_for!(remote_storage::BranchListJson),
         "ComputeStatus": schema_for!(compute::StatusBody),
         "ShipperStatus": schema_for!(shipper::Status),
+        "Usage": schema_for!(compute::Usage),
         "Demoted": schema_for!(compute::Demoted),
         "Activity": schema_for!(compute_postgres::Activity),
     });

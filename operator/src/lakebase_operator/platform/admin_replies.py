@@ -232,6 +232,13 @@ class ComputeStatus(Reply):
     crash: CrashBody | None = None
 
 
+class Usage(Reply):
+    cpu_us: NonNegativeInt
+    cpu_wait_us: NonNegativeInt | None = None
+    unreclaimable_bytes: NonNegativeInt
+    working_set_bytes: NonNegativeInt | None = None
+
+
 class Demoted(Reply):
     commit_lsn: Position | None = None
 

@@ -218,7 +218,11 @@ pub(super) fn evict(
     position.rest.take_if(|rest| reach == Reach::Served && rest.reach() != reach);
     let (map, mut given, began) = (cache.setup.blocks.map(), 0, driver::now());
     while given < wanted && (reach == Reach::Served || cache.scratch.has_room()) {
-        let next = position.rest.take().or_else(|| map.next_candidate(&mut position.hand, hurry, reach));
+        let hand = &mut position.hand;
+        let next = position.rest.take().or_else(|| match cache.working_set.borrow_mut().as_mut() {
+            Some(set) => map.next_candidate_by(hand, hurry, reach, |chunk, extent, mark| set.pass(chunk, extent, mark)),
+            None => map.next_candidate(hand, hurry, reach),
+        });
         let Some(mut candidate) = next else { break };
         let Some(run) = map.begin_evict(&mut candidate, &Futex) else { continue };
         position.rest = Some(candidate);

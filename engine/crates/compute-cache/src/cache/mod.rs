@@ -18,6 +18,7 @@ mod spilled;
 #[cfg(test)]
 mod tests;
 mod warming;
+mod working_set;
 
 use std::{
     cell::{Cell, RefCell},
@@ -37,7 +38,7 @@ use vfs_abi::slow_disk::Relief;
 
 use self::{
     files::OpenFiles, fills::Fill, outage::Outages, queues::Queues, read_ahead::ReadAhead, read_around::ReadAround,
-    scratch::Scratch,
+    scratch::Scratch, working_set::WorkingSet,
 };
 pub use self::{hot_fetch::fetch_hot_blocks, lease::LEASE_SECONDS};
 use crate::{
@@ -86,6 +87,8 @@ pub struct Cache {
     fetches_hot_blocks: Cell<bool>,
     queues: RefCell<Queues<Fill>>,
     scratch: Scratch,
+    /// `None` until the operator asks for it.
+    working_set: RefCell<Option<WorkingSet>>,
     ingest: RefCell<IngestWatch>,
     disk: RefCell<DiskWatch>,
     /// The time that this thread has spent in calls of the disk.
@@ -121,6 +124,7 @@ impl Cache {
             client,
             fetches_hot_blocks: Cell::new(false),
             queues: RefCell::default(),
+            working_set: RefCell::default(),
             ingest: RefCell::default(),
             disk: RefCell::default(),
             disk_time: Cell::default(),
@@ -137,6 +141,7 @@ impl Cache {
         driver::spawn(fills::serve(cache.clone()));
         driver::spawn(eviction::run(cache.clone()));
         driver::spawn(scratch::sweep(cache.clone()));
+        driver::spawn(working_set::measure(cache.clone()));
         driver::spawn(watch(cache.clone()));
         driver::spawn(lease::renew(cache.clone()));
         if !cache.setup.area.is_writer() {

@@ -153,6 +153,11 @@ impl ReadAhead {
         }
     }
 
+    /// Whether the marks of this file have to be checked.
+    pub fn follows(&self, file: FileRef, now: Instant) -> bool {
+        self.readers.iter().any(|reader| reader.file == file && reader.is_followed(now))
+    }
+
     /// Whether a reader may read on without waiting, so that its marks have to be checked.
     pub fn is_following(&self, now: Instant) -> bool {
         self.readers.iter().any(|reader| reader.is_followed(now))

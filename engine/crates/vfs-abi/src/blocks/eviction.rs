@@ -153,7 +153,23 @@ impl BlockMap<'_> {
     /// turn without any; a second turn finds the blocks whose mark the first turn only cleared. `hurry` also takes recently read
     /// blocks.
     pub fn next_candidate(&self, hand: &mut ClockHand, hurry: bool, reach: Reach) -> Option<Candidate> {
-        let chunks = self.narrow(narrow::CHUNKS_HIGH).load(Acquire).min(self.layout.chunks_max());
+        self.next_candidate_by(hand, hurry, reach, |_, _, is_marked| is_marked)
+    }
+
+    /// [`BlockMap::next_candidate`] for a caller that has taken read marks. `was_read` gets the chunk and the extent that the clock
+    /// passes, and whether the extent had a mark in the map.
+    pub fn next_candidate_by(
+        &self,
+        hand: &mut ClockHand,
+        hurry: bool,
+        reach: Reach,
+        mut was_read: impl FnMut(u32, u32, bool) -> bool,
+    ) -> Option<Candidate> {
+        let mut is_cold = |chunk, extent| {
+            self.has_blocks_within(chunk, extent, reach)
+                && (hurry || !was_read(chunk, extent, self.take_read_mark(chunk, extent)))
+        };
+        let chunks = self.chunks_ever_used();
         let mut extents_left = u64::from(chunks) * u64::from(CHUNK_EXTENTS);
         while extents_left > 0 {
             if hand.extent >= CHUNK_EXTENTS {
@@ -168,7 +184,7 @@ impl BlockMap<'_> {
                 hand.extent = CHUNK_EXTENTS;
                 continue;
             }
-            if !self.is_cold(chunk, extent, hurry, reach) {
+            if !is_cold(chunk, extent) {
                 extents_left -= 1;
                 hand.extent += 1;
                 continue;
@@ -180,7 +196,7 @@ impl BlockMap<'_> {
                 // Move the clock hand past the extent first: `is_cold` clears its read mark, so the next call would evict a
                 // recently read extent at once.
                 hand.extent = end + 1;
-                if !self.is_cold(chunk, end, hurry, reach) {
+                if !is_cold(chunk, end) {
                     break;
                 }
                 end += 1;
@@ -190,23 +206,21 @@ impl BlockMap<'_> {
         None
     }
 
-    /// Whether an extent has a block to evict and was not read since the last turn; clears its read mark.
-    fn is_cold(&self, chunk: u32, extent: u32, hurry: bool, reach: Reach) -> bool {
+    /// Whether an extent has a block to evict.
+    fn has_blocks_within(&self, chunk: u32, extent: u32, reach: Reach) -> bool {
         let first = extent * EXTENT_BLOCKS;
         let may_go = |index| {
             let word = Word(self.chunk_block(chunk, index).load(Relaxed));
             word.takes_room() && reach.takes(self.lack(chunk, index, word))
         };
-        if !(first..first + EXTENT_BLOCKS).any(may_go) {
-            return false;
-        }
+        (first..first + EXTENT_BLOCKS).any(may_go)
+    }
+
+    /// Whether an extent has a read mark; clears it.
+    fn take_read_mark(&self, chunk: u32, extent: u32) -> bool {
         let marks = self.chunk_word(chunk, chunk::REFERENCED + extent as usize / 32);
         let bit = 1 << (extent % 32);
-        if hurry || marks.load(Relaxed) & bit == 0 {
-            return true;
-        }
-        marks.fetch_and(!bit, Relaxed);
-        false
+        marks.load(Relaxed) & bit != 0 && marks.fetch_and(!bit, Relaxed) & bit != 0
     }
 
     /// Claims the next run of blocks of `candidate` for eviction and removes it from `candidate`. `None`: no block is left.

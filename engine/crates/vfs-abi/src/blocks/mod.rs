@@ -7,13 +7,14 @@
 //! provide the futex ([`Signals`]).
 //!
 //! Where to read next: `word.rs` (states), `files.rs` (slots and chunks), `library.rs` (reads, writes, truncation),
-//! `agent.rs` (fills), `eviction.rs`, `ring.rs` (requests), `skipping.rs` (replay).
+//! `agent.rs` (fills), `eviction.rs`, `read_marks.rs`, `ring.rs` (requests), `skipping.rs` (replay).
 
 mod agent;
 mod eviction;
 mod files;
 mod layout;
 mod library;
+mod read_marks;
 mod ring;
 mod skipping;
 mod sync;
@@ -29,6 +30,7 @@ pub use layout::{
     RING_ENTRIES,
 };
 pub use library::{Blocked, Purpose, Requested, WriteClaim, WriteOutcome};
+pub use read_marks::ChunkOwner;
 pub use skipping::SkipClaim;
 pub use sync::{AtomicU32, AtomicU64};
 pub use word::{Kind, Word};
