@@ -50,6 +50,12 @@ declare -A rules=(
     [stream/any-seal-is-own]="two winners"
     [stream/end-after-cancel]="two writers"
     [stream/cancel-only-ended]="two writers"
+    [stream/forget-leases]="two writers|too much is lost"
+    [stream/lower-at-once]="two writers|too much is lost"
+    [stream/lend-from-object]="two writers|too much is lost"
+    [stream/lend-before-created]="two writers|too much is lost"
+    [stream/lease-from-answer]="two writers|too much is lost"
+    [stream/wait-without-margin]="two writers|too much is lost"
 )
 
 # A build with all bugs, of which `--planted` switches one on. A copy: another build of `sim` takes its place.

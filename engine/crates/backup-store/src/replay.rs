@@ -167,6 +167,7 @@ impl Reach {
             "is_ended": is_ended,
             "handover": self.newest.handover,
             "sealed_by": sealed_by,
+            "max_loss_ms": self.newest.max_loss_ms,
         })
     }
 }
@@ -184,7 +185,9 @@ impl std::fmt::Display for Reach {
         match self.newest.kind {
             Kind::Wal | Kind::Cancel => Ok(()),
             Kind::End => write!(f, "; the log has ended for planned move {}", self.newest.handover),
-            Kind::Seal { by, .. } => write!(f, "; it is sealed: lakebase {by} has taken over"),
+            Kind::Seal { by, .. } => {
+                write!(f, "; it is sealed: lakebase {by} has taken over with object {}", self.newest.number)
+            }
         }
     }
 }

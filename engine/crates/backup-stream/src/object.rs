@@ -45,7 +45,8 @@ pub struct Header {
     pub written_ms: u64,
     /// Number of the last planned move that has ended the log or was cancelled. 0: none.
     pub handover: u64,
-    /// For how long after its last object the lakebase may acknowledge commits. 0: without limit.
+    /// Unless a later object comes, no commit is acknowledged more than this after the moment up to which this one has them all.
+    /// 0: without limit.
     pub max_loss_ms: u32,
 }
 

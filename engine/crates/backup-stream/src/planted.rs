@@ -15,6 +15,12 @@ pub enum Bug {
     EndAfterCancel,
     CancelOnlyEnded,
     PruneNewest,
+    ForgetLeases,
+    LowerAtOnce,
+    LendFromObject,
+    LendBeforeCreated,
+    LeaseFromAnswer,
+    WaitWithoutMargin,
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -35,6 +41,12 @@ impl Bug {
             "end-after-cancel" => Bug::EndAfterCancel,
             "cancel-only-ended" => Bug::CancelOnlyEnded,
             "prune-newest" => Bug::PruneNewest,
+            "forget-leases" => Bug::ForgetLeases,
+            "lower-at-once" => Bug::LowerAtOnce,
+            "lend-from-object" => Bug::LendFromObject,
+            "lend-before-created" => Bug::LendBeforeCreated,
+            "lease-from-answer" => Bug::LeaseFromAnswer,
+            "wait-without-margin" => Bug::WaitWithoutMargin,
             _ => return None,
         };
         PLANTED.store(bug as u8, core::sync::atomic::Ordering::Relaxed);

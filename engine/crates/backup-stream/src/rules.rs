@@ -60,6 +60,7 @@ pub enum Refusal {
 
 impl Header {
     /// The object that adds `shipment` behind this one; `None` after an end or a seal. It begins a run unless it continues one.
+    /// It has this object's limit, until [`crate::Lender::prepare`] sets its own.
     pub fn with_wal(&self, shipment: Shipment, now_ms: u64) -> Option<Header> {
         let is_open = match self.kind {
             Kind::Wal | Kind::Cancel => true,
@@ -69,7 +70,7 @@ impl Header {
         };
         let Shipment { branch, begin, end, complete_ms } = shipment;
         let log = LogId { branch, ..self.log };
-        let next = Header { log, begin, end, complete_ms, max_loss_ms: 0, ..self.followed_by(Kind::Wal, now_ms) };
+        let next = Header { log, begin, end, complete_ms, ..self.followed_by(Kind::Wal, now_ms) };
         // Planted bug: a gap is not marked.
         is_open.then(|| match (log, begin) == (self.log, self.end) || Bug::HideGap.is_planted() {
             true => Header { complete_ms: complete_ms.max(self.complete_ms), ..next },

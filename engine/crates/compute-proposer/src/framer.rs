@@ -17,7 +17,7 @@ use consensus::message::TimelineEntry;
 use pgformat::{HistoryFile, history_file_name, newest_ancestors};
 use pgtypes::{FrameSummary, Lsn, PgTimeline, SystemId};
 use vfs_abi::Written;
-use wal::{Scanner, ShapeScanner, Unsupported, WalError, WalErrorKind};
+use wal::{Scanner, ShapeScanner, Unsupported, WalError, WalErrorKind, rmgr};
 
 /// Bytes that are read at once. After each such step the new WAL is sent to the safekeepers.
 const STEP_BYTES: u64 = 1 << 20;
@@ -71,6 +71,9 @@ pub struct Framer {
     start: Lsn,
     scanner: ShapeScanner,
     record_end: Lsn,
+    transactions_end: Lsn,
+    /// Whether [`Framer::transactions_end`] is exact for the next steps, which then scan their WAL twice.
+    pub looks_for_transactions: bool,
     sendable: Lsn,
     timeline: Option<PgTimeline>,
     open: Option<Segment>,
@@ -92,6 +95,8 @@ impl Framer {
             start: start.record_end,
             scanner: ShapeScanner::new(Scanner::resume(start, segment_bytes).with_system_id(system_id)),
             record_end: start.record_end,
+            transactions_end: start.record_end,
+            looks_for_transactions: false,
             sendable: start.record_end,
             timeline: None,
             open: None,
@@ -108,6 +113,11 @@ impl Framer {
     /// End of the last complete record that was read.
     pub fn record_end(&self) -> Lsn {
         self.record_end
+    }
+
+    /// No record that was read behind this position commits or prepares a transaction.
+    pub fn transactions_end(&self) -> Lsn {
+        self.transactions_end
     }
 
     /// WAL below this position no longer changes, and may be sent.
@@ -142,6 +152,7 @@ impl Framer {
         let final_end = Lsn(written.final_lsn).clamp(cursor, end);
         self.read_into_window(timeline, cursor, end)?;
 
+        let may_commit = !self.looks_for_transactions || self.has_new_transaction_record(cursor, end);
         self.scanner.feed(self.window.slice(cursor, final_end))?;
         let mut ahead = self.scanner;
         let refused = ahead.feed(self.window.slice(final_end, end)).err();
@@ -153,10 +164,22 @@ impl Framer {
         }
         self.scanner.trust(&ahead);
         self.record_end = self.record_end.max(ahead.scanner().summary().record_end);
+        if may_commit {
+            self.transactions_end = self.record_end;
+        }
         self.sendable = self.sendable.max(final_end).max(self.record_end);
         // The step is also the last if no final bytes were left: the rest is the unfinished last page, which was just read.
         let done = end.0 >= written.written_lsn || final_end == cursor;
         Ok(Step { sendable: self.sendable, record_end: self.record_end, done })
+    }
+
+    fn has_new_transaction_record(&self, begin: Lsn, end: Lsn) -> bool {
+        let (mut scanner, mut is_found) = (*self.scanner.scanner(), false);
+        // The step meets the same error, and judges it.
+        let _end_of_wal = scanner.feed(self.window.slice(begin, end), |record| {
+            is_found |= record.rmgr == rmgr::XACT && record.start >= self.record_end;
+        });
+        is_found
     }
 
     fn read_into_window(&mut self, timeline: PgTimeline, begin: Lsn, end: Lsn) -> Result<(), FramerError> {

@@ -1,7 +1,8 @@
 //! The proposer of a compute: elects the writer, and sends the WAL that PostgreSQL writes to the safekeepers.
 //!
 //! It promises that a WAL flush of PostgreSQL returns only when a quorum has every complete record in it, and that PostgreSQL
-//! is killed when the term is fenced or its WAL cannot be appended to the log. The whole path of a commit runs on one thread.
+//! is killed when the term is fenced or its WAL cannot be appended to the log. With `maxLoss`, a commit's flush also waits for
+//! the stream's lease. The whole path of a commit runs on one thread.
 //!
 //! It may not hold rules of consensus (`consensus` has them), choose a term, start PostgreSQL, or talk to page servers. Of the
 //! `compute` crates it imports only `compute-postgres`.

@@ -43,6 +43,8 @@ use crate::{
 
 /// How often the end of a clean stop is checked for.
 const FINISH_INTERVAL: Duration = Duration::from_millis(2);
+/// How often held commits check for the stream's lease.
+const HELD_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A command of the agent. The agent waits for the event of each step, so the channel holds only a few.
 pub enum SessionCommand {
@@ -167,6 +169,10 @@ struct Wal {
     in_flight: Option<Written>,
     /// Number of WAL writes that were read.
     seen: u64,
+    /// PostgreSQL was told that the log is committed up to here.
+    released: Lsn,
+    /// Whether a task waits for the stream's lease, to release commits then.
+    is_held: bool,
     broken: bool,
 }
 
@@ -260,6 +266,8 @@ impl Session {
             written_before,
             in_flight: None,
             seen: 0,
+            released: start.record_end,
+            is_held: false,
             broken: false,
         });
         drop(state);
@@ -303,6 +311,7 @@ impl Session {
         if before.is_none() && written.sequence == wal.seen {
             return false;
         }
+        wal.framer.looks_for_transactions = self.context.view.lacks_stream_lease();
         let result = wal.step(proposer, newest_timeline, written, moment);
         match result {
             Ok(true) if before.is_some() => wal.written_before = None,
@@ -326,7 +335,16 @@ impl Session {
         true
     }
 
-    fn settle(&self, wal: &mut Wal, commit_lsn: Lsn, moment: Instant) {
+    /// Lets the flushes return that `commit_lsn` settles. Without the stream's lease they wait if one may be that of a commit;
+    /// until then checkpoints, a promotion and a clean stop go on.
+    fn settle(self: &Rc<Self>, wal: &mut Wal, commit_lsn: Lsn, moment: Instant) {
+        if self.context.view.lacks_stream_lease() && wal.released < wal.framer.transactions_end() {
+            if !std::mem::replace(&mut wal.is_held, true) {
+                driver::spawn(release_with_stream_lease(self.clone()));
+            }
+            return;
+        }
+        wal.released = wal.released.max(commit_lsn);
         wal.area.commit_lsn.fetch_max(commit_lsn.0, SeqCst);
         if let Some(settled) = wal.queue.commit(commit_lsn) {
             wal.area.settle_writes(settled.sequence);
@@ -636,6 +654,19 @@ async fn run_timer(session: Rc<Session>) {
     }
 }
 
+/// Waits for the stream's lease, and then settles the writes that were held back.
+async fn release_with_stream_lease(session: Rc<Session>) {
+    while !session.ended.get() && session.context.view.lacks_stream_lease() {
+        driver::sleep(HELD_INTERVAL).await;
+    }
+    if let State { proposer, wal: Some(wal), .. } = &mut *session.state.borrow_mut() {
+        wal.is_held = false;
+        if !wal.broken {
+            session.settle(wal, proposer.commit_lsn(), now());
+        }
+    }
+}
+
 /// Reads PostgreSQL's WAL whenever the doorbell rings.
 async fn read_wal_on_doorbell(session: Rc<Session>, area: SharedArea) {
     let waiter = match area.doorbell().waiter() {
@@ -714,6 +745,8 @@ mod tests {
             written_before: None,
             in_flight: None,
             seen: 0,
+            released: start.record_end,
+            is_held: false,
             broken: false,
         };
         let (mut proposer, mut newest) = (proposer(), PgTimeline(1));

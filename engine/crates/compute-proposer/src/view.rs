@@ -30,6 +30,8 @@ pub struct ProposerView {
     commit_lsn: AtomicU64,
     record_end: AtomicU64,
     lease_until_ns: AtomicU64,
+    /// 0: commits need no lease of the stream.
+    stream_lease_until_ns: AtomicU64,
     quorum: AtomicBool,
     members: Mutex<Vec<MemberView>>,
 }
@@ -48,6 +50,17 @@ impl ProposerView {
     /// End of the read lease.
     pub fn lease_until(&self) -> Instant {
         Instant(self.lease_until_ns.load(Relaxed))
+    }
+
+    /// Lets commits be acknowledged only before `until`; `None` lifts that limit.
+    pub fn set_stream_lease(&self, until: Option<Instant>) {
+        self.stream_lease_until_ns.store(until.map_or(0, |until| until.0.max(1)), Relaxed);
+    }
+
+    /// Whether commits must wait now, because the stream's lease has ended. Reads no clock without `maxLoss`.
+    pub fn lacks_stream_lease(&self) -> bool {
+        let until_ns = self.stream_lease_until_ns.load(Relaxed);
+        until_ns != 0 && until_ns <= driver::now().0
     }
 
     /// Whether a majority of the safekeepers follows this writer.

@@ -28,6 +28,7 @@ mod replay_lag;
 mod routes;
 mod shard_map;
 mod status;
+mod stream_lease;
 mod usage;
 
 use std::{io, path::PathBuf, sync::Arc};
@@ -83,6 +84,9 @@ pub enum Error {
     /// The budgets of the disk cannot be read.
     #[error("{0}")]
     Budgets(String),
+    /// The limit of the loss cannot be put into force.
+    #[error("{0}")]
+    MaxLoss(String),
     /// A port, a thread or a system call failed.
     #[error("{what}: {source}")]
     Io {
@@ -177,6 +181,9 @@ pub fn run(mut config: Config) -> Result<(), Error> {
         driver: driver.as_str(),
     };
     let status = Status::new(identity, watch, proposer_view.clone(), cache_view, metrics.clone());
+    if let Some(file) = &config.file {
+        stream_lease::start(file, config.branch, tls.clone(), status.clone()).map_err(Error::MaxLoss)?;
+    }
     let (mailbox, events) = Mailbox::new();
     let post = |mailbox: &Mailbox| {
         let mailbox = mailbox.clone();

@@ -47,6 +47,8 @@ pub struct Metrics {
     pub state: Family<StateLabel, Gauge>,
     /// The term that the status shows; 0 if it shows none.
     pub term: Gauge,
+    /// 1 while commits wait because of `maxLoss`.
+    pub commits_held: Gauge,
     /// The shared area of the present PostgreSQL.
     pub area: Arc<Mutex<Option<SharedArea>>>,
     /// The progress of replay; `None` while there is no replica.
@@ -73,6 +75,7 @@ impl Metrics {
             hot_blocks_listed: Gauge::default(),
             state: Family::default(),
             term: Gauge::default(),
+            commits_held: Gauge::default(),
             area: Arc::default(),
             replay: Arc::default(),
         };
@@ -89,6 +92,8 @@ impl Metrics {
         registry.register("state", "1 for the agent's present state", metrics.state.clone());
         let term = "Term of the log that this agent writes, or wrote last; 0 for a replica";
         registry.register("term", term, metrics.term.clone());
+        let held = "1 while commits wait because the stream is more than maxLoss behind";
+        registry.register("commits_held", held, metrics.commits_held.clone());
         registry
             .register_collector(Box::new(RunCollector { area: metrics.area.clone(), replay: metrics.replay.clone() }));
         compute_cache::register_metrics(registry, cache);

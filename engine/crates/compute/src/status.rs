@@ -149,6 +149,10 @@ pub struct StatusFields {
     pub refused_settings: BTreeMap<String, String>,
     /// The SHA-256 of the `hba_file` that PostgreSQL was last told to read.
     pub hba_sha256: Option<String>,
+    /// The `maxLoss` that this agent obeys whenever it is the primary.
+    pub max_loss_ms: Option<u32>,
+    /// Why commits wait because of `maxLoss`.
+    pub commits_held: Option<String>,
     /// The rows that VACUUM keeps for replicas.
     pub kept_rows: HotStandbyFeedback,
     /// Why VACUUM does not keep all rows that replicas need.
@@ -204,6 +208,8 @@ pub struct StatusBody<'a> {
     replay_lag_ms: Option<u64>,
     quorum: bool,
     lease_remaining_ms: u64,
+    max_loss_ms: Option<u32>,
+    commits_held: Option<&'a str>,
     postgres_pid: Option<i32>,
     postgres_version: &'a str,
     postgres_check: Option<&'static str>,
@@ -316,6 +322,11 @@ impl Status {
         }
     }
 
+    /// Sets the gauge of held commits.
+    pub fn show_commits_held(&self, is_held: bool) {
+        self.metrics.commits_held.set(is_held.into());
+    }
+
     /// The state of the page service; `None` unless a PostgreSQL runs with it.
     fn page_service(&self) -> Option<PageServiceBody> {
         let blocks = self.cache.blocks()?;
@@ -372,6 +383,8 @@ impl Status {
             replay_lag_ms: replay.map(|_| fields.replay_lag.as_millis() as u64),
             quorum: self.proposer.has_quorum(),
             lease_remaining_ms: self.proposer.lease_until().since(driver::now()).as_millis() as u64,
+            max_loss_ms: fields.max_loss_ms,
+            commits_held: fields.commits_held.as_deref(),
             postgres_pid: fields.postgres_pid,
             postgres_version: &identity.postgres_version,
             postgres_check: verdict.name(),

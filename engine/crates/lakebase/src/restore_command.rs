@@ -47,8 +47,8 @@ pub(crate) struct Arguments {
     /// For a verification, which holds the backup itself and throws the lakebase away: copy nothing
     #[arg(long, hide = true, conflicts_with = "copy_first")]
     temporary: bool,
-    /// For a verification: replay the stream up to this object
-    #[arg(long, hide = true, value_name = "N", requires = "temporary", conflicts_with = "at")]
+    /// Replay the stream over the backup, up to this object
+    #[arg(long, value_name = "N", conflicts_with = "at")]
     stream_through: Option<u64>,
     /// Directory for layers on their way: up to 2 GiB, and those made of the stream
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]

@@ -1,6 +1,6 @@
 //! The commands `lakebase backup stream seal`, `end` and `cancel`.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, thread, time::Duration};
 
 use backup_store::{BackupError, Backups, Reach};
 use backup_stream::{Intent, Kind};
@@ -17,7 +17,7 @@ const END_PATIENCE: Duration = Duration::from_secs(20);
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
-    /// Close the stream for good, before a standby is restored from it. Refused for any further standby
+    /// Close the stream for good, before a standby is restored from it. Refused for any further standby. Waits for the source's maxLoss
     Seal {
         #[command(flatten)]
         common: Common,
@@ -71,7 +71,13 @@ pub(crate) fn run(command: &Command) -> CommandResult {
             if planned {
                 require_whole(&backups)?;
             }
-            backups.stream().carry_out(Intent::Seal { by, needs_end: planned }, Duration::ZERO)?;
+            let seal = backups.stream().carry_out(Intent::Seal { by, needs_end: planned }, Duration::ZERO)?;
+            // Also if an earlier process has made the seal: no clock here knows when that was.
+            let wait = seal.wait_behind_seal();
+            if !wait.is_zero() {
+                eprintln!("lakebase: waiting {:.1} s, until the source acknowledges no commit", wait.as_secs_f64());
+                thread::sleep(wait);
+            }
             common.show(&reach(&backups)?)
         }
         Command::End { ref common, handover, branch, at } => {

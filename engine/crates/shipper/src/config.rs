@@ -1,6 +1,6 @@
 //! The configuration file `shipper.toml`. The doc comments of the fields become `docs/reference/configuration.md`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use identity::TlsFiles;
 use member_files::{ConfigError, LogFormat, SizeText, TlsConfig, check_ports, size};
@@ -37,6 +37,9 @@ pub struct Config {
     pub listen: ListenConfig,
     /// TLS of the ports. The role in the certificate must be `follower`.
     pub tls: TlsConfig,
+    /// Path of this configuration file.
+    #[serde(skip)]
+    pub file: PathBuf,
 }
 
 /// `[[safekeepers]]`: a member of the log.
@@ -66,6 +69,7 @@ impl Config {
         member_files::load(path, |source, directory| {
             let mut config: Config = member_files::from_toml(source)?;
             config.tls.resolve(directory);
+            config.file = directory.join(path.file_name().unwrap_or_default());
             if !(1..=SAFEKEEPERS_MAX).contains(&config.safekeepers.len()) {
                 return Err(format!("safekeepers: between 1 and {SAFEKEEPERS_MAX} are needed"));
             }

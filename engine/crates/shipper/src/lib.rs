@@ -1,8 +1,8 @@
 //! The shipper: a member without state that adds a lakebase's committed WAL to the stream beside its backups.
 //!
 //! It promises that an object has every commit that was acknowledged before the time that it names, and that its memory is bounded
-//! while the store is away. It may not make safekeepers keep WAL or commits wait, and has no rules of numbering: those are in the
-//! crate `backup-stream`.
+//! while the store is away. It may not make safekeepers keep WAL, and commits wait for it only with `maxLoss`. The rules of
+//! numbering and of that lease are in the crate `backup-stream`.
 //!
 //! One core talks to the safekeepers (`safekeepers.rs`), and a thread to the store (`ship.rs`). They share a `State`, which decides
 //! what is shipped. Design: `docs/internals/backups.md`. Read next: `state.rs`.
@@ -10,6 +10,7 @@
 mod config;
 mod metrics;
 mod process;
+mod promise;
 mod safekeepers;
 mod ship;
 mod start;

@@ -31,6 +31,8 @@ pub enum Part {
     /// Fetching WAL from any safekeeper.
     Wal,
     Backups,
+    /// Reading `max-loss.toml`.
+    Promise,
     /// Asking the safekeeper with this index for its status.
     Safekeeper(usize),
 }
@@ -62,6 +64,7 @@ impl Process {
             Part::Stream => format!("the stream cannot be written: {error}"),
             Part::Wal => format!("WAL cannot be fetched: {error}"),
             Part::Backups => format!("the newest backup cannot be read: {error}"),
+            Part::Promise => format!("the stream promises no maxLoss: {error}"),
             Part::Safekeeper(index) => format!("safekeeper {}: {error}", self.config.safekeepers[index].append),
         };
         if self.notices.is_new(&name, driver::now()) {
@@ -77,13 +80,14 @@ impl Process {
         let known_ms = shipped.map(|shipped| shipped.complete_ms.max(state.survey.complete_ms(shipped.end)));
         let lag_bytes = committed.zip(shipped).map(|(committed, shipped)| committed.0.saturating_sub(shipped.end.0));
         let is_trouble = |part: &Part| match part {
-            Part::Stream | Part::Backups => true,
+            Part::Stream | Part::Backups | Part::Promise => true,
             // After a gap, the WAL that could not be fetched is no longer wanted.
             Part::Wal => lag_bytes != Some(0),
             Part::Safekeeper(_) => committed.is_none(),
         };
         let trouble = self.troubles().iter().find(|(part, _)| is_trouble(part)).map(|(_, text)| text.clone());
-        let slow = || self.storage.failing_write().map(|(_, cause)| format!("the stream cannot be written: {cause}"));
+        let slow = self.storage.failing_write().map(|(_, cause)| format!("the stream cannot be written: {cause}"));
+        let is_cut_off = slow.is_some() || self.troubles().contains_key(&Part::Stream);
         Status {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             branch: self.config.branch.to_string(),
@@ -101,7 +105,9 @@ impl Process {
                 Kind::Seal { by, .. } => Some(by.to_string()),
                 _ => None,
             }),
-            trouble: trouble.or_else(slow),
+            max_loss_ms: newest.map_or(0, |newest| newest.max_loss_ms),
+            is_cut_off,
+            trouble: trouble.or(slow),
         }
     }
 

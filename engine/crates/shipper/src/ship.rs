@@ -10,6 +10,7 @@ use backup_stream::{Header, Kind};
 
 use crate::{
     process::{Part, Process},
+    promise,
     state::{BackupEnd, OBJECTS_MAX},
     status::Phase,
 };
@@ -63,6 +64,9 @@ impl Shipper<'_> {
         let newest = if has_failed { self.stream.look() } else { self.stream.newest() }?;
         self.read_backups(&newest);
         self.learn(newest);
+        // A file that cannot be read promises nothing.
+        let promise_ms = self.process.note(Part::Promise, promise::read(&self.process.config.file));
+        self.process.state().promise_ms = promise_ms.unwrap_or(0);
         let next = self.process.state().next_object(driver::now(), Time::now().unix_ms());
         let Some((next, wal)) = next else {
             // The next number may be taken and pruned. A shipper finds that out with its next object, but one that waits has none.

@@ -3,7 +3,11 @@
 use std::{error::Error, pin::pin, rc::Rc, sync::Arc, thread, time::Duration};
 
 use admin::ApiError;
-use axum::{Extension, Json, Router, extract::State, routing::get};
+use axum::{
+    Extension, Json, Router,
+    extract::State,
+    routing::{get, post},
+};
 use driver::{Event, Signals};
 use futures_util::future::{Either, select};
 use identity::{Call, Caller, Role, Tls};
@@ -14,9 +18,9 @@ use crate::{
     config::Config,
     metrics::Metrics,
     process::Process,
-    safekeepers,
+    promise, safekeepers,
     ship::ship,
-    status::{Phase, Status},
+    status::{LeaseQuestion, Lent, Phase, Status},
 };
 
 /// How often the gauges are updated.
@@ -50,7 +54,8 @@ async fn serve(process: Arc<Process>, registry: Registry) -> Result<(), Box<dyn 
     let mut signals = Signals::catch(&[libc::SIGTERM, libc::SIGINT])?;
     let (listen, started) = (&process.config.listen, driver::now());
     let figures = admin::serve_metrics(&listen.metrics, registry)?;
-    let routes = Router::new().route("/v1/status", get(status)).with_state(process.clone());
+    let routes =
+        Router::new().route("/v1/status", get(status)).route("/v1/lease", post(lend)).with_state(process.clone());
     let admin = admin::serve(&listen.admin, process.tls.clone(), routes)?;
     let reported = Rc::new(Event::new());
     let watch = |safekeeper| driver::spawn(safekeepers::watch(process.clone(), safekeeper, reported.clone()));
@@ -85,4 +90,20 @@ async fn status(
 ) -> Result<Json<Status>, ApiError> {
     caller.authorize(Call::SafekeeperStatus, process.config.log())?;
     Ok(Json(process.status()))
+}
+
+async fn lend(
+    State(process): State<Arc<Process>>,
+    Extension(caller): Extension<Caller>,
+    Json(question): Json<LeaseQuestion>,
+) -> Result<Json<Lent>, ApiError> {
+    caller.authorize(Call::Propose, process.config.log())?;
+    if question.branch != process.config.branch {
+        return Err(ApiError::conflict("other_log", format!("this shipper has branch {}", process.config.branch)));
+    }
+    let limit_ms = promise::checked(question.limit_ms).map_err(ApiError::bad_request)?;
+    let left = process.state().lender.lend(limit_ms, driver::now());
+    let status = process.status();
+    let sealed = status.sealed_by.map(|by| format!("the standby {by} has taken over"));
+    Ok(Json(Lent { left_ms: left.as_millis() as u64, trouble: sealed.or(status.trouble) }))
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use backup_stream::{Header, Kind, Shipment, WAL_BYTES_MAX};
+use backup_stream::{Header, Kind, Lender, Shipment, WAL_BYTES_MAX};
 use pgtypes::{Instant, LogId, Lsn};
 
 use crate::{
@@ -33,6 +33,9 @@ pub struct BackupEnd {
 pub struct State {
     log: LogId,
     pub survey: Survey,
+    pub lender: Lender,
+    /// The limit that all computes obey, which objects may promise; 0 if there is none.
+    pub promise_ms: u32,
     pub backup: Option<BackupEnd>,
     /// An object that is at least [`OBJECTS_MAX`] before the newest.
     pub distant: Option<Header>,
@@ -51,6 +54,8 @@ impl State {
         State {
             log,
             survey,
+            lender: Lender::default(),
+            promise_ms: 0,
             backup: None,
             distant: None,
             newest: None,
@@ -70,6 +75,7 @@ impl State {
     }
 
     pub fn handle_newest(&mut self, newest: Header, now: Instant) {
+        self.lender.handle_newest(&newest, now);
         if self.newest() != Some(newest) {
             self.newest = Some((newest, now));
         }
@@ -101,7 +107,11 @@ impl State {
         let shipment = Shipment { branch: self.log.branch, begin, end, complete_ms: self.survey.complete_ms(end) };
         let next = newest.with_wal(shipment, now_ms)?;
         let is_due = begin < end || next.run_first == next.number || now.since(since) >= IDLE_INTERVAL;
-        is_due.then(|| (next, wal.to_vec()))
+        let complete = self.survey.complete(end);
+        // A standby must soon learn that a limit no longer holds.
+        let is_withdrawn = self.promise_ms == 0 && newest.max_loss_ms != 0;
+        let is_due = is_due || is_withdrawn || self.lender.is_due(self.promise_ms, complete, now);
+        is_due.then(|| (self.lender.prepare(next, self.promise_ms, complete, now), wal.to_vec()))
     }
 
     /// Whether a full object waits, which need not wait for its second.

@@ -1,7 +1,8 @@
 //! JSON of the admin port. Times are Unix milliseconds by the shipper's clock.
 
+use pgtypes::BranchId;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// `GET /v1/status`.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -30,6 +31,29 @@ pub struct Status {
     pub handover: u64,
     /// UUID of the lakebase that has taken over.
     pub sealed_by: Option<String>,
+    /// The limit that the newest object promises to a standby; 0 if there is none.
+    #[serde(default)]
+    pub max_loss_ms: u32,
+    /// Whether the stream cannot be read or written, so that `state` may be out of date.
+    #[serde(default)]
+    pub is_cut_off: bool,
+    /// Why the stream does not grow.
+    pub trouble: Option<String>,
+}
+
+/// `POST /v1/lease`: a primary with `maxLoss` asks for how long it may acknowledge commits.
+#[derive(Debug, Deserialize)]
+pub struct LeaseQuestion {
+    #[serde(with = "admin::text")]
+    pub branch: BranchId,
+    pub limit_ms: u32,
+}
+
+/// The answer to a [`LeaseQuestion`].
+#[derive(Debug, Serialize)]
+pub struct Lent {
+    /// From the moment of the question.
+    pub left_ms: u64,
     /// Why the stream does not grow.
     pub trouble: Option<String>,
 }

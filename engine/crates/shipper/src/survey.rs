@@ -27,6 +27,8 @@ pub struct Report {
 struct Mark {
     lsn: Lsn,
     unix_ms: u64,
+    /// The same moment by the clock that never goes back.
+    moment: Instant,
 }
 
 #[derive(Debug)]
@@ -46,17 +48,23 @@ impl Survey {
         self.reports[safekeeper] = Some(report);
         let majority = self.latest_majority().unwrap_or_default();
         let lsn = majority.iter().map(|report| report.status.flush.record_end).max();
-        let Some((lsn, unix_ms)) = lsn.zip(majority.iter().map(|report| report.asked_ms).min()) else { return };
+        let first = majority.iter().min_by_key(|report| report.asked).map(|report| (report.asked, report.asked_ms));
+        let Some((lsn, (moment, unix_ms))) = lsn.zip(first) else { return };
         while self.marks.pop_back_if(|last| last.lsn >= lsn).is_some() {}
         if self.marks.len() == MARKS_MAX {
             self.marks = self.marks.iter().step_by(2).copied().collect();
         }
-        self.marks.push_back(Mark { lsn, unix_ms });
+        self.marks.push_back(Mark { lsn, unix_ms, moment });
     }
 
     /// The latest Unix time before which no commit behind `lsn` was acknowledged; 0 if none is known.
     pub fn complete_ms(&self, lsn: Lsn) -> u64 {
         self.marks.iter().rfind(|mark| mark.lsn <= lsn).map_or(0, |mark| mark.unix_ms)
+    }
+
+    /// Like [`Survey::complete_ms`], by the clock that never goes back.
+    pub fn complete(&self, lsn: Lsn) -> Option<Instant> {
+        self.marks.iter().rfind(|mark| mark.lsn <= lsn).map(|mark| mark.moment)
     }
 
     /// The highest position that is known to be committed; `None` unless a majority has answered lately.

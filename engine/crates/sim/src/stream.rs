@@ -2,15 +2,19 @@
 //!
 //! Processes crash and freeze, answers are lost, and requests take effect long after their sender has given up. Lists are exact,
 //! and WAL is only positions. The rules are checked against `chain`, which has the first object that each number ever had.
+//! Half of the seeds have `maxLoss`, whose value changes.
+
+mod leases;
 
 use std::{
     collections::BTreeMap,
     hash::{Hash, Hasher},
 };
 
-use backup_stream::{Answer, Cursor, Decision, Header, Intent, Kind, Refusal, Request, Shipment, is_removable};
+use backup_stream::{Answer, Cursor, Decision, Header, Intent, Kind, Lender, Refusal, Request, Shipment, is_removable};
 use pgtypes::{BranchId, ClusterId, Lsn};
 
+use self::leases::{Acknowledged, Agent, Clock, LIMITS_MS};
 use crate::{Outcome, Rules, random::Random, trace::TraceHasher};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
@@ -38,6 +42,9 @@ pub enum Case {
     CancelWon,
     CancelLost,
     LateEndRefused,
+    CommitHeld,
+    LimitLowered,
+    BoundedLoss,
 }
 
 /// A shipper, or a command with its intent.
@@ -48,6 +55,10 @@ struct Process {
     /// The store has carried out the request, and the process has yet to learn this.
     answer: Option<Answer>,
     frozen_until: u64,
+    clock: Clock,
+    lender: Lender,
+    /// The step at which a promotion has seen its seal.
+    sealed_at: Option<u64>,
 }
 
 /// A request whose sender no longer waits for it.
@@ -82,6 +93,12 @@ struct World {
     /// The safekeepers have the WAL between these positions.
     oldest: Lsn,
     committed: Lsn,
+    /// The limit that shippers promise; 0 without `maxLoss`. The primary may not have learned of a lower one.
+    max_loss_ms: u32,
+    agent: Agent,
+    acknowledged: Acknowledged,
+    /// Whether a standby writes, after a seal with a limit.
+    is_promoted_with_limit: bool,
 }
 
 /// Simulates the stream under a seed. `print`: write every event to standard output.
@@ -103,13 +120,20 @@ impl Cases {
         use Case::*;
         let strays = [StrayCreated, StraySeal, StrayRead];
         let others = [LostRace, Gap, PlannedSeal, SecondSealRefused, CancelWon, CancelLost, LateEndRefused];
-        strays.into_iter().chain(others).filter(|case| self.0.get(case).is_none_or(|seen| *seen < count)).collect()
+        let all = strays.into_iter().chain(others).chain([CommitHeld, LimitLowered, BoundedLoss]);
+        all.filter(|case| self.0.get(case).is_none_or(|seen| *seen < count)).collect()
     }
 }
 
 impl Process {
-    fn new(intent: Option<Intent>) -> Process {
-        Process { intent, cursor: Cursor::new(CLUSTER), answer: None, frozen_until: 0 }
+    fn new(intent: Option<Intent>, random: &mut Random) -> Process {
+        let (cursor, clock, lender) = (Cursor::new(CLUSTER), Clock::new(random), Lender::default());
+        Process { intent, cursor, answer: None, frozen_until: 0, clock, lender, sealed_at: None }
+    }
+
+    fn waits_behind(&mut self, seal: &Header, step: u64) -> bool {
+        let sealed_at = *self.sealed_at.get_or_insert(step);
+        self.clock.at(step).since(self.clock.at(sealed_at)) < seal.wait_behind_seal()
     }
 }
 
@@ -119,6 +143,11 @@ impl World {
         let first = random.below(FAULTY_STEPS * 5 / 4);
         World {
             promotions: [first, first + random.below(60)],
+            processes: vec![Process::new(None, &mut random), Process::new(None, &mut random)],
+            max_loss_ms: if random.chance(50) { *random.pick(&LIMITS_MS) } else { 0 },
+            agent: Agent::new(&mut random),
+            acknowledged: Acknowledged::default(),
+            is_promoted_with_limit: false,
             random,
             print,
             hasher: TraceHasher::default(),
@@ -127,7 +156,6 @@ impl World {
             store: BTreeMap::new(),
             chain: Vec::new(),
             late: Vec::new(),
-            processes: vec![Process::new(None), Process::new(None)],
             primary: Primary::Writes,
             handover: 0,
             oldest: Lsn(8),
@@ -141,12 +169,15 @@ impl World {
             if step < FAULTY_STEPS {
                 self.act()?;
             } else if self.is_settled() {
-                return Ok(());
+                return self.judge_loss();
             } else if self.primary == Primary::Stopped {
                 self.cancel();
             }
             let index = self.random.below(self.processes.len() as u64) as usize;
             self.advance(index)?;
+            if self.is_promoted_with_limit && self.primary == Primary::Writes && self.agent.has_lease(step) {
+                return Err(format!("two writers: a standby is promoted, but the old primary has {:?}", self.agent));
+            }
             if let Some(Header { kind: Kind::Seal { is_planned: true, .. }, end, .. }) = self.chain.last()
                 && (*end != self.committed || self.primary == Primary::Writes)
             {
@@ -170,15 +201,20 @@ impl World {
     fn act(&mut self) -> Result<(), String> {
         for (standby, _) in self.promotions.into_iter().enumerate().filter(|(_, step)| *step == self.step) {
             let seal = Intent::Seal { by: ClusterId([3 + standby as u8; 16]), needs_end: self.random.chance(50) };
-            self.processes.push(Process::new(Some(seal)));
+            self.processes.push(Process::new(Some(seal), &mut self.random));
+        }
+        if self.max_loss_ms != 0 {
+            self.act_with_lease();
         }
         match self.random.below(100) {
-            0..10 if self.primary == Primary::Writes => self.committed = self.committed.advance(8),
+            0..10 if self.primary == Primary::Writes => self.commit(),
             10 => self.oldest = self.committed,
+            // With `maxLoss` moves are rarer, since a primary that is stopped loses nothing.
+            11..13 if self.max_loss_ms != 0 && self.random.chance(90) => {}
             11..13 if self.primary == Primary::Writes && self.processes.len() < COMMANDS_MAX => {
                 (self.primary, self.handover) = (Primary::Stopped, self.handover + 1);
                 let end = Intent::End { handover: self.handover, branch: BRANCH, lsn: self.committed };
-                self.processes.push(Process::new(Some(end)));
+                self.processes.push(Process::new(Some(end), &mut self.random));
             }
             13..15 if self.primary == Primary::Stopped => self.cancel(),
             15..20 => {
@@ -201,9 +237,45 @@ impl World {
         Ok(())
     }
 
+    /// One act of the primary's agent, or a change of the limit.
+    fn act_with_lease(&mut self) {
+        let now = self.agent.clock.at(self.step);
+        match (self.random.below(1000), self.agent.answer) {
+            (0..8, _) => self.max_loss_ms = *self.random.pick(&LIMITS_MS),
+            (8..10, _) => self.agent = Agent::new(&mut self.random),
+            (10..100, Some((asked, left))) => {
+                self.agent.lease.handle_answer(asked, left, now);
+                self.agent.answer = None;
+            }
+            (10..500, None) => {
+                // The shippers are the first two processes.
+                let shipper = &mut self.processes[self.random.below(2) as usize];
+                let left = shipper.lender.lend(LIMITS_MS[LIMITS_MS.len() - 1], shipper.clock.at(self.step));
+                self.agent.answer = Some((now, left));
+            }
+            (500.., _) if self.primary == Primary::Writes => self.commit(),
+            _ => {}
+        }
+    }
+
+    fn commit(&mut self) {
+        if self.max_loss_ms != 0 && !self.agent.has_lease(self.step) {
+            return self.count(Case::CommitHeld);
+        }
+        self.committed = self.committed.advance(8);
+        self.acknowledged.push(self.step, self.committed);
+    }
+
+    fn judge_loss(&mut self) -> Result<(), String> {
+        if self.chain.last().map(|last| self.acknowledged.judge(last)).transpose()? == Some(true) {
+            self.count(Case::BoundedLoss);
+        }
+        Ok(())
+    }
+
     fn cancel(&mut self) {
         self.primary = Primary::Cancels;
-        self.processes.push(Process::new(Some(Intent::Cancel { handover: self.handover })));
+        self.processes.push(Process::new(Some(Intent::Cancel { handover: self.handover }), &mut self.random));
     }
 
     /// One step of a process: it decides, its request is carried out, or it gets the answer.
@@ -225,7 +297,7 @@ impl World {
                 }
                 // The operator repeats a command that has crashed.
                 match fault {
-                    3..5 => *process = Process::new(process.intent),
+                    3..5 => *process = Process::new(process.intent, &mut self.random),
                     _ => process.cursor.handle_answer(Answer::Failed),
                 }
             }
@@ -244,12 +316,17 @@ impl World {
         if newest.number != 0 && !self.is_in_chain(&newest) {
             return Err(format!("process {index} trusts a stray object: {newest:?}"));
         }
-        let Some(intent) = self.processes[index].intent else {
+        let process = &mut self.processes[index];
+        let now = process.clock.at(self.step);
+        let Some(intent) = process.intent else {
+            process.lender.handle_newest(&newest, now);
             let begin = if newest.end < self.oldest { self.committed } else { newest.end };
-            let end = self.committed.min(begin.advance(8 * self.random.below(4)));
+            let end =
+                self.committed.min(begin.advance(8 * self.random.below(if self.max_loss_ms == 0 { 4 } else { 40 })));
+            let complete = Some(process.clock.at(self.acknowledged.first_behind(end).unwrap_or(self.step)));
             match newest.with_wal(Shipment { branch: BRANCH, begin, end, complete_ms: 0 }, self.step) {
-                Some(next) => self.processes[index].cursor.append(next),
-                None => self.processes[index].cursor.refresh(),
+                Some(next) => process.cursor.append(process.lender.prepare(next, self.max_loss_ms, complete, now)),
+                None => process.cursor.refresh(),
             }
             return Ok(());
         };
@@ -264,8 +341,13 @@ impl World {
                 self.processes[index].cursor.refresh();
                 return Ok(());
             }
+            (Intent::Seal { .. }, Decision::Done) if self.processes[index].waits_behind(&newest, self.step) => {
+                return Ok(());
+            }
             (Intent::Seal { by, .. }, Decision::Done) => match self.chain.last().map(|last| last.kind) {
-                Some(Kind::Seal { by: winner, .. }) if winner == by => {}
+                Some(Kind::Seal { by: winner, .. }) if winner == by => {
+                    self.is_promoted_with_limit = newest.max_loss_ms != 0
+                }
                 last => return Err(format!("two winners: {by} takes over, but the stream ends with {last:?}")),
             },
             (Intent::Seal { .. }, Decision::Refused(Refusal::Sealed(_))) => self.count(Case::SecondSealRefused),
@@ -319,6 +401,9 @@ impl World {
             (_, Kind::Seal { is_planned: true, .. }) => self.count(Case::PlannedSeal),
             (_, Kind::Wal) if begins_run && last.number > 0 => self.count(Case::Gap),
             _ => {}
+        }
+        if header.max_loss_ms < last.max_loss_ms {
+            self.count(Case::LimitLowered);
         }
         self.chain.push(header);
         Ok(Answer::Created)

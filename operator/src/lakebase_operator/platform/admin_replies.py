@@ -230,6 +230,8 @@ class ComputeStatus(Reply):
     postgres_check: str | None = None
     postgres_check_message: str | None = None
     crash: CrashBody | None = None
+    max_loss_ms: NonNegativeInt | None = None
+    commits_held: str | None = None
 
 
 class Usage(Reply):

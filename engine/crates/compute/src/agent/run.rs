@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{routes::Request, status::State};
 
-/// How long a stop waits for a majority, without which the shutdown checkpoint is never committed.
+/// How long a stop waits for a majority, or for commits that `maxLoss` holds. The shutdown checkpoint would never be committed.
 const NO_QUORUM_LIMIT: Duration = Duration::from_secs(3);
 /// How PostgreSQL became the writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -162,7 +162,7 @@ impl Agent {
                 }
             }
             if stopping {
-                if !self.status.proposer().has_quorum() {
+                if !self.status.proposer().has_quorum() || self.status.proposer().lacks_stream_lease() {
                     escalation.within(NO_QUORUM_LIMIT);
                 }
                 escalation.step(postgres, self.stop_requests);
