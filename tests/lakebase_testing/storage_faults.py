@@ -37,6 +37,13 @@ def storage_outage(cluster: LocalCluster, kind: Outage) -> Generator[None]:
         with plain_file_instead(cluster.directory / "objects"):
             yield
         return
+    with s3_outage(kind):
+        yield
+
+
+@contextmanager
+def s3_outage(kind: Outage) -> Generator[None]:
+    """During the block, this run's S3 server refuses connections, or accepts them and never answers."""
     server = own_s3()
     assert server is not None, "the S3 server is not this run's"
     pid = int((server / "pid").read_text())
