@@ -20,6 +20,7 @@ from lakebase_operator.cli.kubernetes.render import objects_of
 from lakebase_operator.cli.kubernetes.report import named_secrets
 from lakebase_operator.plan.model import JobState
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, ProofJob
+from lakebase_operator.plan.operations.standby.step_types import StandbyVerificationJob
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
@@ -301,6 +302,22 @@ def test_verification_in_another_image_runs_the_operators_engine_and_library(tmp
 
     (tmp_path / "volume/lakebase").write_text("#!/bin/sh\nexit 127\n")
     assert "build that image again" in run(container(found))
+
+
+def test_standbys_verification_gets_the_majors_that_its_image_has(tmp_path: Path) -> None:
+    """Regression: it got those of all majors, and the engine refuses a directory that is missing."""
+    cluster = demo(standby={"from": "s3://west/demo"})
+    assert cluster.spec.standby is not None
+    found = container(job_pod(cluster, OWNER, StandbyVerificationJob(cluster.spec.standby, "key").describe, DEFAULTS))
+    for program in (tmp_path / "lakebase", tmp_path / "17/bin/postgres"):
+        program.parent.mkdir(parents=True, exist_ok=True)
+        program.touch(0o755)
+        program.write_text('#!/bin/sh\necho "$@"\n')
+    line = [str(word).replace("/usr/lib/postgresql", ".") for word in (*found["command"], *found["args"])]
+
+    said = subprocess.check_output(line, cwd=tmp_path, env={"PATH": f"{tmp_path}:{os.defpath}"}, text=True)
+
+    assert [word for word in said.split() if word.startswith("--postgres-bin")] == ["--postgres-bin=./17/bin"]
 
 
 def test_failed_init_container_is_not_taken_for_a_lost_node() -> None:

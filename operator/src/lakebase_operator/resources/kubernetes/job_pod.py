@@ -38,6 +38,11 @@ if ! {_COPIES}/lakebase --version >/dev/null; then
   exit 1
 fi
 PATH={_COPIES}:$PATH"""
+# The engine refuses a directory without PostgreSQL, and an image need not have every major that a backup might need.
+_ADD_MAJORS = """
+for bin in {}; do
+  if [ -x "$bin/postgres" ]; then set -- "$@" "--postgres-bin=$bin"; fi
+done"""
 _CHECK_UPGRADE = """
 if [ ! -x "$1/pg_upgrade" ]; then
   echo "lakebase: the image of the computes lacks $1: build spec.postgres.image again from the new engine image" >&2
@@ -83,7 +88,11 @@ def _command(job: JobDescription, *, copies_engine: bool) -> tuple[str, list[str
         return f'lakebase "$@" | grep {search}', arguments
     script, options = _USE_COPIES if copies_engine else "", f"--scratch {SCRATCH}"
     if job.starts_majors:
-        arguments += [f"--postgres-bin={PodSite.postgres_bin_dir(major)}" for major in job.starts_majors]
+        directories = [PodSite.postgres_bin_dir(major) for major in job.starts_majors]
+        if len(directories) == 1:
+            arguments.append(f"--postgres-bin={directories[0]}")
+        else:
+            script += _ADD_MAJORS.format(" ".join(directories))
         arguments.append(f"--vfs-library={_COPIED_LIBRARY if copies_engine else PodSite.vfs_library}")
     if job.converts_majors:
         script += _CHECK_UPGRADE
