@@ -221,6 +221,25 @@ def test_clients_that_trust_a_company_trust_the_lakebase_that_it_signs_for(tmp_p
     asyncio.run(whole())
 
 
+@pytest.mark.parametrize("key", ["its own", "another", "none"])
+def test_a_company_authority_is_checked_before_the_lakebase_has_its_own(tmp_path: Path, key: str) -> None:
+    """Regression: a standby has none until its promotion, and learnt only then that clients would not trust it."""
+
+    async def whole() -> None:
+        async with scene(tmp_path) as found:
+            data = company(tmp_path)
+            data["tls.key"] = {"its own": data["tls.key"], "another": company(tmp_path)["tls.key"], "none": ""}[key]
+            found.store.write(f"{SECRETS}/company", {"kind": "Secret", "data": data, "metadata": {}})
+
+            await found.authority.load(COMPANY)
+
+            signer = found.authority.seen(()).signer
+            assert signer is not None
+            assert ("Secret company" in signer.problem) == (key != "its own")
+
+    asyncio.run(whole())
+
+
 @pytest.mark.parametrize("is_there", [False, True])
 def test_a_lakebase_works_when_its_company_authority_cannot_sign(tmp_path: Path, is_there: bool) -> None:
     """The company's Secret is missing, or its certificate allows no authority below it: the lakebase works, and its status names

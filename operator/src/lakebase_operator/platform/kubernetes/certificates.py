@@ -139,8 +139,7 @@ class Authority:
             if self._content and known is not None and copied_namespace.is_restored(known):
                 # The Secret was restored while this operator kept running the lakebase, so the lakebase is not a copy.
                 self._objects.put(await copied_namespace.mark(self._api, known))
-            if self._content:
-                await self._signer.refresh(declared, self._directory / f"{OPERATOR}.pem")
+            await self._signer.refresh(declared, self._directory / f"{OPERATOR}.pem" if self._content else None)
 
     def is_due(self, name: str, branch: Owner | None = None) -> bool:
         """Whether a member's certificate is missing, due for renewal, or was issued under other authorities."""
@@ -296,6 +295,9 @@ class Authority:
         (self._directory / "newest.pem").write_text("".join(certificates_in(content["ca.crt"])[:1]))
         (self._directory / "ca.key").touch(mode=0o600)
         (self._directory / "ca.key").write_text(content["ca.key"])
+        if not self._content:
+            # The signer was not tested with this authority.
+            self._signer = Signer(self._api, self._owner.namespace, self._directory)
         # The operator's certificate is from the previous authority: keep it marked as due in case issuing fails.
         self._content, self._renew_after = content, 0
         self._renew_after = await self._issue(OPERATOR, OPERATOR, ())

@@ -21,6 +21,8 @@ from lakebase_operator.resources.member_manifest import digest
 _log = logging.getLogger("lakebase.operator")
 
 _POLL_SECONDS = 60.0
+_FIRST_POLL_SECONDS = 2.0
+"""Until the Secret has been read once, new members get certificates that the signer's clients refuse."""
 _ANSWER_SECONDS = 0.5
 _OPENSSL_SECONDS = 10.0
 """openssl takes milliseconds, but could run for ever on a maliciously long key."""
@@ -84,10 +86,11 @@ class Signer:
             return ""
         return digest(self._validated[0]) if self._validated and self.seen and not self.seen.problem else None
 
-    async def refresh(self, declared: SecretReference | None, issued: Path) -> None:
+    async def refresh(self, declared: SecretReference | None, issued: Path | None) -> None:
         """Rereads the signer's Secret, at most once a minute, because it is renewed externally. Raises: OSError.
 
         issued: a certificate from the lakebase's authority, to test the chain; that authority is `ca.pem` in the same directory.
+        None: there is no such authority yet, as in a waiting standby, so only the signer's own certificate and key are tested.
         """
         secret = declared.secret_name if declared is not None else ""
         if secret != self._secret:
@@ -101,6 +104,8 @@ class Signer:
                 found = await self._api.get("Secret", self._namespace, secret)
         except (ApiFailed, TimeoutError):
             # The Secret cannot be read now: keep the signer's last known state.
+            if self.seen is None:
+                self._refresh_at = time.monotonic() + _FIRST_POLL_SECONDS
             return
         certificate, key = (texts_of(found).get(name, "") for name in ("tls.crt", "tls.key"))
         has_changed = self._validated != (certificate, key)
@@ -123,21 +128,22 @@ class Signer:
         signed = [await sign(self._directory, each, self._certificate, self._key, only) for each in authorities]
         return [*signed, *certificates_in(self._validated[0])]
 
-    async def _validate(self, certificate: str, key: str, issued: Path, *, has_changed: bool) -> ObservedSigner:
+    async def _validate(self, certificate: str, key: str, issued: Path | None, *, has_changed: bool) -> ObservedSigner:
         if not certificate or not key:
             return ObservedSigner(f"there is no Secret {self._secret} with tls.crt and tls.key")
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._certificate.write_text(certificate)
         self._key.touch(mode=0o600)
         self._key.write_text(key)
         signed = self._directory / "signed.pem"
         try:
             begins, ends = lifetime(certificate)
-            signed.write_text(
-                await sign(self._directory, issued.with_name("ca.pem").read_text(), self._certificate, self._key)
-            )
-            trusted = ["-partial_chain", "-trusted", str(self._certificate)]
-            command = ["openssl", "verify", *trusted, "-untrusted", str(signed), str(issued)]
-            await run(command, seconds=_OPENSSL_SECONDS)
+            subject = certificate if issued is None else issued.with_name("ca.pem").read_text()
+            signed.write_text(await sign(self._directory, subject, self._certificate, self._key))
+            if issued is not None:
+                trusted = ["-partial_chain", "-trusted", str(self._certificate)]
+                command = ["openssl", "verify", *trusted, "-untrusted", str(signed), str(issued)]
+                await run(command, seconds=_OPENSSL_SECONDS)
         except (ProgramFailed, ValueError, ssl.SSLError) as error:
             if has_changed:
                 _log.warning("Secret %s cannot sign the authority of a lakebase: %s", self._secret, error)
