@@ -29,6 +29,7 @@ from bench import (
     sharded_ingest,
     sleep,
     sleeping_branches,
+    standby,
     undo,
     upgrade,
     warm_again,
@@ -67,6 +68,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "backups": (("K-first", "K-incremental", "K-commits"), backups.measure),
     "slow_backups": (("K-commits-slow",), backups.measure_slow),
     "backup_restores": (("K-restore",), backups.measure_restores),
+    "standby": (("standby",), standby.measure),
     "pooler": (("W-pooler-planned", "W-pooler-kill", "W-pooler-tpcb"), pooler.measure),
     "pooler_in_pod": (("W-pooler-reads",), pooler.measure_in_pod),
     "sleep": (("W-wake",), sleep.measure),
@@ -105,6 +107,7 @@ LONG: Sequence[str] = (
         "backups",
         "slow_backups",
         "backup_restores",
+        "standby",
         "bulk_load",
         "scale",
         "rig_check",
@@ -178,6 +181,7 @@ def main(wanted: Sequence[str]) -> int:
             for row in measure():
                 row.save()
                 rows.append(row)
+                print(f"  {table([row]).splitlines()[1]}", flush=True)
         except Unavailable as why:
             left_out.append(f"not measured: {missing(name)}: {why}")
             estimate.took(name, None)
