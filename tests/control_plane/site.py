@@ -28,6 +28,11 @@ class SimulatedSite:
         """Every major counts as installed."""
         return "/postgresql/bin" if major == POSTGRES_MAJOR else f"/postgresql/{major}/bin"
 
+    def read_pooler(self, name: str) -> tuple[int, str]:
+        """The same port for every pooler."""
+        del name
+        return PORTS[Port.READ_ONLY], self.local_proxy
+
     def has_library(self, name: str, major: int) -> bool:
         """Every library counts as installed."""
         del name, major

@@ -58,6 +58,10 @@ class Here:
         del major
         return str(environment().postgres_bin)
 
+    def read_pooler(self, name: str) -> tuple[int, str]:
+        """The pooler's own port for reads."""
+        return self.place(name, Role.POOLER).ports[Port.READ_ONLY], ""
+
     def has_library(self, name: str, major: int) -> bool:
         """Every library counts as installed."""
         del name, major

@@ -1,7 +1,10 @@
 """Clients behind the pooler of a local lakebase: planned changes cost no error, and a lost primary only open transactions."""
 
 import shutil
+import signal
+import subprocess
 from collections.abc import Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -9,7 +12,7 @@ import psycopg
 import pytest
 
 from lakebase_operator.platform.local.directory import OPERATOR
-from lakebase_testing.environment import IS_SOAK
+from lakebase_testing.environment import IS_SOAK, environment
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.pooled import kill_primary, pooled_lakebase, switch_over, wait_replica
 from lakebase_testing.tellers import Tellers
@@ -33,6 +36,79 @@ def unnoticed(lakebase: LocalLakebase) -> Generator[Tellers]:
         tellers.wait_commits()
     assert tellers.failures == []
     tellers.check_stored()
+
+
+@contextmanager
+def reading(dsn: str) -> Generator[None]:
+    """`pgbench -S` on the same connections throughout the block, with no error."""
+    options = ["--select-only", "--no-vacuum", "--protocol=prepared", "--client=8", "--jobs=8", "--time=600"]
+    command = [str(environment().postgres_bin / "pgbench"), *options, *([] if IS_SOAK else ["--rate=100"]), dsn]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as pgbench:
+        try:
+            yield
+        finally:
+            # As when its time is up.
+            pgbench.send_signal(signal.SIGALRM)
+            output, _ = pgbench.communicate(timeout=60)
+            print(output)
+    assert pgbench.returncode == 0
+    assert "number of failed transactions: 0 " in output
+
+
+def wait_reads(lakebase: LocalLakebase, compute: str) -> None:
+    """Waits until a compute has answered twenty more of pgbench's queries."""
+    query = "select idx_scan from pg_stat_user_tables where relname = 'pgbench_accounts'"
+    with psycopg.connect(lakebase.direct(compute), dbname="app", autocommit=True) as connection:
+
+        def scans() -> int:
+            return connection.execute(query).fetchall()[0][0]
+
+        before = scans()
+        wait_for(f"reads on {compute}", lambda: scans() >= before + 20)
+
+
+@pytest.mark.promise("Readers behind the pooler use a new replica, and get no error when one goes")
+def test_reads_follow_the_replicas(lakebase: LocalLakebase) -> None:
+    """From one replica to two, through a switchover, to none and back, while the same clients stay connected."""
+
+    def scale(count: int) -> list[str]:
+        lakebase.change_compute(replicas=count)
+        lakebase.up()
+        status = lakebase.settled()
+        return [grant.name for grant in status.computes if grant.name != status.primary]
+
+    assert "spec.pooler.readOnly" in lakebase.command("dsn", "--pooler", "--read-only", check=False).stderr
+    lakebase.declare(pooler={"readOnly": True})
+    dsn = lakebase.dsn(read_only=True, pooler=True)
+    with pytest.raises(psycopg.OperationalError, match="authentication failed"):
+        psycopg.connect(dsn, password="wrong")
+
+    with reading(dsn), psycopg.connect(dsn) as slow:
+        slow.execute("set statement_timeout to '77s'")
+        slow.commit()
+        for replica in scale(2):
+            wait_reads(lakebase, replica)
+        lakebase.command("switchover")
+        for replica in scale(2):
+            wait_reads(lakebase, replica)
+
+        assert slow.execute("select pg_is_in_recovery(), current_setting('statement_timeout')").fetchone() == (
+            True,
+            "77s",
+        )
+        lakebase.change_compute(replicas=0)
+        with ThreadPoolExecutor() as threads:
+            up = threads.submit(lakebase.up)
+            lakebase.wait_status("the idle replica's end", lambda s: len(s.draining) == 1 == len(s.computes) - 1)
+            wait_reads(lakebase, lakebase.status().primary)
+            assert slow.execute("select pg_is_in_recovery()").fetchone() == (True,)
+            slow.commit()
+            lakebase.wait_status("the other replica's end", lambda s: len(s.computes) == 1, 15)
+            up.result()
+        assert slow.execute("select pg_is_in_recovery()").fetchone() == (False,)
+        slow.commit()
+
+        wait_reads(lakebase, *scale(1))
 
 
 @pytest.mark.promise("Clients of the pooler get no error from a switchover")

@@ -11,14 +11,14 @@ import uuid
 from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import psycopg
 import pytest
 
 from lakebase_operator.api.pooler import PARAMETERS
-from lakebase_operator.api.proxy import BranchRoute, PoolerState, ProxyReport, Route
+from lakebase_operator.api.proxy import BranchRoute, PoolerState, ProxyReport, Route, Target
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.proxy import console
 from lakebase_operator.proxy.config import read_config
@@ -32,6 +32,7 @@ from lakebase_testing.process import freeze_all, thaw_all
 from lakebase_testing.waiting import PATIENCE_SECONDS, hold, wait_for
 
 COPIED = "lakebase_door_copied_bytes_total"
+SLEEPING = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'"
 TLS_REQUEST = struct.pack("!II", 8, 80877103)
 
 
@@ -326,10 +327,41 @@ def test_new_pooler_waits_for_its_access_rule_and_passes_cancel_requests_on(scen
         # libpq sends a cancel request to the session's own address, so a balancer stands between.
         with balancer(pooler, other) as port, ThreadPoolExecutor() as threads, pooler.connect(f"port={port}") as client:
             sleep = threads.submit(value, client, "select pg_sleep(20)")
-            sleeping = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'"
-            wait_for("the statement", lambda: value(superuser, sleeping))
+            wait_for("the statement", lambda: value(superuser, SLEEPING))
             client.cancel_safe()
             assert isinstance(sleep.exception(), psycopg.errors.QueryCanceled)
+
+
+def test_port_for_reads_spreads_drains_and_keeps_the_rules(scene: Scene) -> None:
+    """The one PostgreSQL stands for two replicas, by two of its addresses. The client stays connected throughout."""
+    first, second = (Target(f"demo-{n}", f"127.0.0.{n}", scene.server.port) for n in (1, 2))
+    address = "select host(inet_server_addr())"
+    with (
+        Member(scene, "demo-pooler-5", Role.POOLER, has_reads=True).running() as member,
+        ThreadPoolExecutor() as threads,
+    ):
+        port = f"port={scene.read_pooler('demo-pooler-5')[0]}"
+        member.route(replace(scene.route, read_only=(first,)))
+        wait_for("the pooler to be ready", lambda: member.page("/readyz") == "ok\n")
+        for options in ("user=far", "sslmode=disable", "password=wrong", f"user={POOLER_ROLE}"):
+            with pytest.raises(psycopg.OperationalError, match="FATAL"):
+                member.ask(options=f"{port} {options}")
+
+        with member.connect(port) as slow, member.connect(port) as quick, scene.server.connect() as superuser:
+            with slow.transaction():
+                assert value(slow, address) == first.host
+                member.route(replace(scene.route, read_only=(second,), draining=(first.member,)))
+                wait_for("reads at the other replica", lambda: value(quick, address) == second.host)
+                assert value(slow, f"{address} from pg_sleep(0.2)") == first.host
+            assert value(slow, address) == second.host
+            assert len(str(value(slow, "select repeat('x', 100000)"))) > 10 * member.metric(COPIED)
+
+            member.route(replace(scene.route, read_only=(first, second)))
+            sleep = threads.submit(value, slow, "select pg_sleep(20)")
+            wait_for("the statement", lambda: value(superuser, SLEEPING))
+            slow.cancel_safe()
+            assert isinstance(sleep.exception(), psycopg.errors.QueryCanceled)
+        assert "lakebase_read_pooler_up 1" in member.page("/metrics")
 
 
 @contextmanager

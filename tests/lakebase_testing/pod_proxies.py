@@ -47,12 +47,12 @@ HBA = [
 ]
 
 
-def declared(**parameters: str) -> LakebaseCluster:
+def declared(has_reads: bool = False, /, **parameters: str) -> LakebaseCluster:
     """Returns a lakebase whose pooler has these parameters."""
     spec = {
         "objectStorage": {"url": "s3://bucket/demo"},
         "postgres": {"hba": HBA},
-        "pooler": {"parameters": parameters},
+        "pooler": {"parameters": parameters, "readOnly": has_reads},
     }
     return LakebaseCluster.model_validate(
         {"apiVersion": "lakebase.dev/v1alpha1", "kind": "LakebaseCluster", "metadata": {"name": "demo"}, "spec": spec}
@@ -74,11 +74,12 @@ class Scene(PodSite):
         self.authority.directory.chmod(0o755)
         self.operator = self.authority.issue("operator", "operator")
         self._places: dict[str, Place] = {}
+        self._read_ports: dict[str, int] = {}
         own = self.authority.issue_for_postgres("compute", "demo-0").libpq()
         directory = self.root / "postgres"
         directory.mkdir()
         files = {"ssl_ca_file": own["sslrootcert"], "ssl_cert_file": own["sslcert"], "ssl_key_file": own["sslkey"]}
-        settings = {"ssl": "on", "listen_addresses": f"127.0.0.1,{host}".removesuffix(",127.0.0.1"), **files}
+        settings = {"ssl": "on", "listen_addresses": f"127.0.0.2,127.0.0.1,{host}".removesuffix(",127.0.0.1"), **files}
         self.server = StockServer.create(directory, base_backup(), settings=settings)
         # The tests' superuser. The pooler always uses TLS, so the line is not for it.
         rules = "hostnossl all postgres all trust\n" + pg_hba.hba(declared(), self)
@@ -101,6 +102,9 @@ class Scene(PodSite):
             self.server.stop()
             shutil.rmtree(self.root)
 
+    def read_pooler(self, name: str) -> tuple[int, str]:
+        return self._read_ports.setdefault(name, free_port()), ""
+
     def place(self, name: str, role: Role) -> Place:
         if name not in self._places:
             own = self.authority.issue_for_postgres(ROLES[role].certificate, name).libpq()
@@ -116,9 +120,10 @@ class Scene(PodSite):
 class Member:
     """A process of `lakebase-operator door`."""
 
-    def __init__(self, scene: Scene, name: str, role: Role, wait_seconds: int = 30) -> None:
+    def __init__(self, scene: Scene, name: str, role: Role, wait_seconds: int = 30, *, has_reads: bool = False) -> None:
         self._scene, self._name, self._role, self._wait_seconds = scene, name, role, wait_seconds
-        self.inner_proxy_port = free_port()
+        self._has_reads = has_reads
+        self.inner_proxy_port, self._inner_read_port = free_port(), free_port()
         self.ports = scene.place(name, role).ports
         self._first_branch_port = free_port()
         self.directory = scene.root / name
@@ -134,9 +139,12 @@ class Member:
         render = rendering.pooler if self._role is Role.POOLER else rendering.proxy
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(rendering, "INNER_PROXY", f"127.0.0.1:{self.inner_proxy_port}")
+            patch.setattr(rendering, "_INNER_READ_PROXY", f"127.0.0.1:{self._inner_read_port}")
             patch.setattr(rendering, "BRANCH_PORTS", [self._first_branch_port])
             patch.setattr(rendering, "_WAIT_SECONDS", self._wait_seconds)
-            for name, text in render(declared(**parameters), IDENTITY, self._name, self._scene).files.items():
+            for name, text in render(
+                declared(self._has_reads, **parameters), IDENTITY, self._name, self._scene
+            ).files.items():
                 (self.directory / "new").write_text(text)
                 (self.directory / "new").replace(self.directory / name)
 

@@ -299,6 +299,11 @@ class ClusterSpec(Model):
     deletion_policy: DeletionPolicy = DeletionPolicy.RETAIN
     overlay: Overlay = Overlay()
 
+    @property
+    def has_read_pooler(self) -> bool:
+        """Whether the poolers have a port for reads."""
+        return self.pooler is not None and self.pooler.read_only
+
     @field_validator("bootstrap")
     @classmethod
     def _restores_a_standby(cls, value: Bootstrap, info: ValidationInfo) -> Bootstrap:

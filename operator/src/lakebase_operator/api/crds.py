@@ -31,7 +31,11 @@ SIZE_BYTES_MAX = 256 << 10
 
 _HEADER = "# Generated from operator/src/lakebase_operator/api: edit the models there, and run `make generate`.\n"
 _EMPTY: tuple[Json, ...] = (None, "", [], {}, "0Ti", False)
-_SCALE: Schema = {"specReplicasPath": ".spec.compute.replicas", "statusReplicasPath": ".status.replicas"}
+_SCALE: Schema = {
+    "specReplicasPath": ".spec.compute.replicas",
+    "statusReplicasPath": ".status.replicas",
+    "labelSelectorPath": ".status.selector",
+}
 _DROPPED = {"title", "$defs", "discriminator"}
 
 _CONDITIONS: Schema = {

@@ -21,6 +21,8 @@ AT_START = ";at start: "
 """Begins lines of pgbouncer.ini that would harm connected clients if a reload brought them. The pooler's agent removes it; to a
 pooler that an earlier release started, they are comments.
 """
+READS_FILE = "pgbouncer-reads.ini"
+"""The settings of a pooler's second PgBouncer, which leads to the read replicas."""
 RECONNECTED = "renews each connection to PostgreSQL as soon as no client uses it"
 
 INSTANCES_MAX = 16
@@ -66,6 +68,10 @@ class Pooler(Model):
     """Number of pods. Outside Kubernetes there is always one pooler."""
     mode: PoolMode = PoolMode.TRANSACTION
     """With `session`, clients keep their session's state, and lose their connection when the primary changes."""
+    read_only: bool = False
+    """Also serve a second port, 5433 on Kubernetes, that spreads transactions over the read replicas. A change restarts the
+    poolers.
+    """
     parameters: dict[str, str] = Field(
         default_factory=dict,
         max_length=len(PARAMETERS),

@@ -40,6 +40,8 @@ class Route:
     """
     why: str = ""
     """Why there is no primary. Clients that have not logged in get to read it."""
+    draining: tuple[str, ...] = ()
+    """The names of former targets of `read_only`, whose open connections stay."""
 
 
 @dataclass(frozen=True)

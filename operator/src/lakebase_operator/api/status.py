@@ -52,6 +52,8 @@ class ComputeGrant(OperatorModel):
     writer: str
     is_spare: bool = False
     """The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion causes no restart."""
+    drains_since_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Since this Unix time in milliseconds, the replica gets no new clients. It is removed when its sessions have ended."""
 
 
 class SafekeeperGrant(OperatorModel):
@@ -438,6 +440,11 @@ class Grants(OperatorModel):
         return tuple(grant.name for grant in self.computes if grant.is_spare and grant.name != self.primary)
 
     @property
+    def draining(self) -> tuple[str, ...]:
+        """The names of the replicas that get no new clients, and are about to be removed."""
+        return tuple(it.name for it in self.computes if it.drains_since_ms is not None and it.name != self.primary)
+
+    @property
     def owned_shards(self) -> tuple[ShardGrant, ...]:
         """The shards whose page servers are kept running: those that computes read from, and the heirs that are stored."""
         change = self.resharding
@@ -557,6 +564,8 @@ class ClusterStatus(Grants):
     """The databases that have declared pgaudit, and have not removed it with `ensure: absent`. They keep its library loaded."""
     replicas: int = 0
     """Number of read replicas that serve queries; for the `scale` subresource."""
+    selector: str | None = Field(default=None, exclude_if=lambda value: value is None)
+    """On Kubernetes: selects the pods of these replicas, for autoscalers."""
     waiting: tuple[str, ...] = ()
     first_errors: tuple[FirstError, ...] = ()
     """The repeating errors that `conditions` and `waiting` quote."""

@@ -260,10 +260,12 @@ def _everyday(on: _Platform) -> list[Verb]:
             ),
             _BEFORE,
             Argument(["passed_on"], metavar="[-- ARGUMENT...]", nargs=-1),
-            exclusive=["--read-only --pooler --superuser", "--at --before --read-only --pooler"],
+            exclusive=[
+                f"{way} {others}" for way in ("--read-only", "--pooler") for others in ("--superuser", "--at --before")
+            ],
             epilog="Other arguments, and all after --, go to psql.",
         ),
-        on.verb("dsn", ".dsn:dsn", "Print a connection URI", *ways, user, _JSON, exclusive=["--read-only --pooler"]),
+        on.verb("dsn", ".dsn:dsn", "Print a connection URI", *ways, user, _JSON),
         on.verb(
             "status", ".status:status", "Show the health, the address, and what needs attention", _JSON, watch, verbose
         ),

@@ -67,7 +67,8 @@ def run_proxy(config: Path, *, reconnects: bool = False) -> None:
     raise_open_files_limit()
     try:
         if reconnects:
-            reconnect(read_config(config).data_dir)
+            found = read_config(config)
+            reconnect(found.data_dir, has_reads=found.pooler is not None and found.pooler.reads)
         else:
             agent.run(config)
     except (ConfigInvalid, ConsoleError, PgBouncerMissing) as error:

@@ -16,6 +16,8 @@ class Route:
     """New clients wait, but open connections are not reset: if there is one, the lakebase stays awake."""
     why: str = ""
     """Why there is no primary, for a client whose time is up."""
+    draining: tuple[str, ...] = ()
+    """Former replicas of `read_only`, whose open connections are not reset."""
 
 
 @dataclass(frozen=True)

@@ -17,6 +17,7 @@ from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
 from lakebase_operator.plan.branch.endpoints import serves_reads
 from lakebase_operator.plan.branch.proxies import pooler_count
+from lakebase_operator.plan.branch.read_scaling import note_selector
 from lakebase_operator.plan.cluster.authority_rotation import is_ending, late
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
 from lakebase_operator.plan.cluster.spreading import moving
@@ -95,15 +96,15 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
     by_type = {condition.type: condition for condition in conditions}
     by_type["Ready"] = _ready(draft, by_type)
     conditions.insert(0, by_type["Ready"])
-    replicas = sum(serves_reads(draft, grant.name) for grant in stored.computes if grant.name != stored.primary)
+    replicas = [it.name for it in stored.computes if it.name != stored.primary and serves_reads(draft, it.name)]
     draft.note(
         observed_generation=draft.observed.generation,
         accepted_spec=draft.observed.accepted_spec,
         previous_spec=draft.observed.previous_spec,
         refused_generation=draft.observed.refused_generation,
         conditions=tuple(conditions),
-        members=_counts(draft, log, replicas),
-        replicas=replicas,
+        members=_counts(draft, log, len(replicas)),
+        replicas=len(replicas),
         phase=_phase(draft, by_type),
         summary=_summary(by_type),
         waiting=tuple(draft.waiting),
@@ -113,6 +114,7 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
         volumes=volumes(draft),
         end_of_log=format_lsn(ahead.end_of_log) if ahead else "",
     )
+    note_selector(draft, replicas)
     is_same_log = draft.status.identity == stored.identity or stored.identity is None
     if draft.status != draft.stored and draft.status.commit_lsn == draft.stored.commit_lsn and is_same_log:
         # The commit position moves all the time, so it is updated only when the status is written anyway.

@@ -257,7 +257,8 @@ class Endpoints:
     """In a branch whose `proxy` is the lakebase's: the port for its writers. That for its readers is the next one."""
     is_asleep: bool = False
     why: str = ""
-    """Both only with a local proxy, and as in a `Route`."""
+    draining: tuple[str, ...] = ()
+    """These three only with a local proxy, and as in a `Route`."""
 
 
 @dataclass(frozen=True)

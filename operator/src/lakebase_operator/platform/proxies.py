@@ -126,6 +126,7 @@ def _addressed(clients: Clients, route: Route) -> wire.Route:
         is_fenced=route.is_fenced,
         is_asleep=route.is_asleep,
         why=route.why,
+        draining=route.draining,
     )
 
 
@@ -133,5 +134,5 @@ def _named(clients: Clients, route: wire.Route) -> Route | None:
     """Returns a route by names; None if one of its computes has another address by now."""
     read_write = route.read_write.member if route.read_write else ""
     read_only = tuple(target.member for target in route.read_only)
-    named = Route(read_write, read_only, route.is_fenced, route.is_asleep, route.why)
+    named = Route(read_write, read_only, route.is_fenced, route.is_asleep, route.why, route.draining)
     return named if _addressed(clients, named) == route else None

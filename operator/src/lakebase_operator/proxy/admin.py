@@ -13,7 +13,7 @@ from lakebase_operator.api.proxy import STATUS_WAIT_MS_MAX, BranchRoute, Pause, 
 from lakebase_operator.proxy.branch_proxies import BranchProxies
 from lakebase_operator.proxy.config import Config
 from lakebase_operator.proxy.member_ports import is_from, refusal, serving_tls
-from lakebase_operator.proxy.pgbouncer_supervisor import PgBouncer
+from lakebase_operator.proxy.pooler import Pooler
 
 _REPORT, _ROUTE, _PAUSE = TypeAdapter(ProxyReport), TypeAdapter(Route), TypeAdapter(Pause)
 _BRANCH_ROUTE = TypeAdapter(BranchRoute)
@@ -23,7 +23,7 @@ _BRANCHES = "/v1/branches"
 class Member(Protocol):
     """What the admin port controls."""
 
-    pooler: PgBouncer | None
+    pooler: Pooler | None
     branches: BranchProxies | None
     admin_tls: ssl.SSLContext
 

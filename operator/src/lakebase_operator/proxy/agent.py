@@ -19,11 +19,10 @@ from lakebase_operator.proxy.admin import serving_admin
 from lakebase_operator.proxy.branch_proxies import BranchProxies
 from lakebase_operator.proxy.byte_copy import Relays
 from lakebase_operator.proxy.config import read_config
-from lakebase_operator.proxy.console import Console
 from lakebase_operator.proxy.member_ports import follow_certificates, serve_pages
 from lakebase_operator.proxy.metrics import pooler_metrics, proxy_metrics
 from lakebase_operator.proxy.pgbouncer_handover import PgBouncerHandover
-from lakebase_operator.proxy.pgbouncer_supervisor import PgBouncer
+from lakebase_operator.proxy.pooler import Pooler
 from lakebase_operator.proxy.proxy import Port, Proxy
 from lakebase_operator.tasks import wait_until
 
@@ -54,11 +53,12 @@ class Agent:
 
     def __init__(self, path: Path) -> None:
         config = self._config = read_config(path)
-        self.pooler = PgBouncer(config, config.pooler, path.parent) if config.pooler else None
+        self.pooler = Pooler(config, config.pooler, path.parent) if config.pooler else None
         self._certificates = config.tls.contents()
         self.admin_tls = config.tls.context(is_mutual=True)
         address = config.listen.read_write
-        self._relays = Relays(PgBouncerHandover(address[1]) if address and config.pooler else None)
+        ports = [each[1] for each in (address, config.listen.read_only) if each]
+        self._relays = Relays(PgBouncerHandover(*ports) if address and config.pooler else None)
         self._proxy = Proxy(config.title, self._relays.open, config.wait_seconds, self._on_waiting)
         first, saved = config.listen.branches, config.data_dir / "branches.json"
         self.branches = first and BranchProxies(first, saved, self._relays.open, config.wait_seconds)
@@ -114,8 +114,10 @@ class Agent:
 
     def set_route(self, route: Route) -> None:
         """Sets where clients go."""
-        self._route = route
+        before, self._route = self._route, route
         self._proxy.route(route)
+        if self.pooler is not None:
+            self.pooler.follow(before, route)
         try:
             self._route_file.write_bytes(_ROUTE.dump_json(route))
         except OSError as error:
@@ -155,7 +157,7 @@ class Agent:
                 # A try would wake the lakebase. Clients must get here to do that, or to learn why there is no primary.
                 self._login_problem = ""
             elif self._route is not None and self.pooler.report().state is PoolerState.SERVING:
-                problem = await Console(self._config.data_dir).try_login()
+                problem = await self.pooler.try_logins()
                 self._login_problem = problem and f"it cannot look up passwords yet: {problem}"
                 if not problem:
                     return

@@ -70,6 +70,8 @@ class PoolerConfig:
     """The system user, if the agent is root."""
     password_file: str = ""
     """Has the password of the pooler's role. Empty: the role logs in with the member's certificate."""
+    reads: bool = False
+    """A second PgBouncer leads to the read replicas."""
 
 
 @dataclass(frozen=True)

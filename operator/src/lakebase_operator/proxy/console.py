@@ -11,6 +11,9 @@ from lakebase_operator.proxy.startup_packet import PROBE_USER, startup_packet
 
 Row = dict[str, str]
 
+READS_DIRECTORY = "reads"
+"""Within a pooler's data directory: that of its PgBouncer for reads."""
+
 _ANSWER_SECONDS = 10.0
 # PgBouncer applies its access rules after the look-up. They admit only the console's user at the Unix socket.
 _LOOKED_UP = ("no such user", "no authentication method is found", "login rejected")
@@ -71,12 +74,13 @@ class Console:
         return reader, writer
 
 
-def reconnect(data_dir: Path) -> None:
+def reconnect(data_dir: Path, *, has_reads: bool = False) -> None:
     """Has a running pooler close each connection to PostgreSQL when no client uses it. Raises: ConsoleError."""
 
     async def ask() -> None:
-        with contextlib.closing(Console(data_dir)) as console:
-            await console.execute("RECONNECT")
+        for directory in (data_dir, data_dir / READS_DIRECTORY) if has_reads else (data_dir,):
+            with contextlib.closing(Console(directory)) as console:
+                await console.execute("RECONNECT")
 
     try:
         asyncio.run(ask())

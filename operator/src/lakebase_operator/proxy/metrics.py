@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from lakebase_operator.api.proxy import PoolerState
 from lakebase_operator.proxy.byte_copy import Relays
 from lakebase_operator.proxy.pgbouncer_supervisor import PgBouncer, total
+from lakebase_operator.proxy.pooler import Pooler
 from lakebase_operator.proxy.proxy import Proxy
 
 
@@ -18,7 +19,13 @@ def proxy_metrics(proxy: Proxy, relays: Relays) -> str:
     )
 
 
-def pooler_metrics(pooler: PgBouncer) -> str:
+def pooler_metrics(pooler: Pooler) -> str:
+    """Returns the figures of each PgBouncer. Those of the one for reads have names of their own."""
+    reads = _pgbouncer_metrics(pooler.reads) if pooler.reads else ""
+    return _pgbouncer_metrics(pooler.writes) + reads.replace("lakebase_pooler_", "lakebase_read_pooler_")
+
+
+def _pgbouncer_metrics(pooler: PgBouncer) -> str:
     """Returns PgBouncer's figures, summed over its pools."""
     report, pools, stats = pooler.report(), pooler.pools, pooler.stats
     is_up = report.state not in (PoolerState.STARTING, PoolerState.FAILED)

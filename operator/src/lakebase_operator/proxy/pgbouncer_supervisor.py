@@ -43,22 +43,22 @@ _SERVER_COLUMNS = ("sv_active", "sv_being_canceled", "sv_idle", "sv_used", "sv_t
 class PgBouncer:
     """The child process of a pooler."""
 
-    def __init__(self, config: Config, pooler: PoolerConfig, directory: Path) -> None:
-        """directory: has the operator's files. Raises: PgBouncerMissing."""
+    def __init__(self, config: Config, pooler: PoolerConfig, directory: Path, file: str = "pgbouncer.ini") -> None:
+        """directory: has the operator's files, with the settings in `file`. Raises: PgBouncerMissing."""
         # The last rows of SHOW POOLS and SHOW STATS, without those of the console itself.
         self.pools: list[Row] = []
         self.stats: list[Row] = []
         self._program = find_pgbouncer()
         self._config = config
         self._password_file = pooler.password_file
-        self._directory = directory
+        self._directory, self._file = directory, file
         self._user = pwd.getpwnam(pooler.user) if pooler.user and os.geteuid() == 0 else None
         self._console = Console(config.data_dir)
         self._sockets = self._console.directory
         self._process: Process | None = None
         self._started_at = 0.0
         self._loaded: tuple[dict[str, str], tuple[bytes, ...]] | None = None
-        self._answers = self._is_stopping = self._are_pools_limited = False
+        self._answers = self._is_stopping = self._are_pools_limited = self._is_renewal_due = False
         self._timeouts = 0
         self._failure = self._reload_failure = ""
         self._pause = ""
@@ -98,6 +98,11 @@ class PgBouncer:
         self._drained.clear()
         self.wake()
 
+    def renew_connections(self) -> None:
+        """Has each connection to PostgreSQL replaced as soon as no client uses it."""
+        self._is_renewal_due = True
+        self.wake()
+
     def wake(self) -> None:
         """Has the files and the state read now."""
         self._woken.set()
@@ -129,6 +134,8 @@ class PgBouncer:
                     # The operator writes the file when it creates the role.
                     return
                 await self._start()
+            if self._is_renewal_due and not self._pause:
+                await self._renew()
             await self._reload()
             await self._steer()
         except (OSError, EOFError, ConsoleError) as error:
@@ -150,6 +157,7 @@ class PgBouncer:
 
     async def _start(self) -> None:
         self._console.close()
+        self._config.data_dir.mkdir(exist_ok=True)
         if self._sockets.exists():
             shutil.rmtree(self._sockets)
         # The console asks for no password: only PgBouncer's user can enter this directory.
@@ -190,10 +198,23 @@ class PgBouncer:
         if self._pause and is_paused and not total(self.pools, *_SERVER_COLUMNS):
             self._drained.set()
 
+    async def _renew(self) -> None:
+        """RECONNECT cuts off logins as a pause does. If they do not end in time, the next look tries again."""
+        ends_at = time.monotonic() + _LOGIN_SECONDS
+        while not await self._has_no_logins():
+            if self._pause or time.monotonic() > ends_at:
+                return
+            await asyncio.sleep(_HURRY_SECONDS)
+        self._is_renewal_due = False
+        await self._console.execute("RECONNECT")
+
     async def _finish_logins(self) -> bool:
-        """Keeps the pools from growing until the next reload. Returns whether the pause may begin."""
-        if self._is_stopping or time.monotonic() > self._pause_began_at + _LOGIN_SECONDS:
-            return True
+        """Returns whether the pause may begin."""
+        is_late = time.monotonic() > self._pause_began_at + _LOGIN_SECONDS
+        return self._is_stopping or is_late or await self._has_no_logins()
+
+    async def _has_no_logins(self) -> bool:
+        """Keeps the pools from growing until the next reload. Returns whether no login to PostgreSQL is under way."""
         self._are_pools_limited = True
         for setting in _NO_GROWTH:
             await self._console.execute(f"SET {setting}")
@@ -230,7 +251,7 @@ class PgBouncer:
         paths = f"auth_file = {data_dir}/users\nauth_hba_file = {data_dir}/pg_hba.conf\n"
         # Relative to PgBouncer's working directory, because the address of a socket has only 107 bytes.
         paths += f"unix_socket_dir = {self._sockets.name}\n"
-        settings = with_sessions((self._directory / "pgbouncer.ini").read_text())
+        settings = with_sessions((self._directory / self._file).read_text())
         files = {
             "pgbouncer.ini": f"{settings}{paths}admin_users = {CONSOLE}\n",
             "pg_hba.conf": (self._directory / "pg_hba.conf").read_text(),

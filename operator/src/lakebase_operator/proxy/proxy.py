@@ -182,7 +182,7 @@ class Proxy:
     # --- Targets ---------------------------------------------------------------------------------------------------------
 
     def route(self, route: Route) -> None:
-        """Sets where clients go, and resets the connections to all other members unless the lakebase falls asleep."""
+        """Sets where clients go, and resets the connections to other members, unless they drain or fall asleep."""
         # After a wake the primary serves read-only clients until there are replicas. It keeps them while it is the primary.
         staying = route.read_write if self._route.is_asleep or route.read_write == self._route.read_write else None
         self._route = route
@@ -196,7 +196,11 @@ class Proxy:
                 continue
             known = {server.target: server for server in (*servers, *self._retired[port])}
             self._servers[port] = [known.pop(target, None) or _Server(target) for target in targets]
-            kept = [server for server in known.values() if route.is_asleep or server.target == staying]
+            kept = [
+                server
+                for server in known.values()
+                if route.is_asleep or server.target == staying or server.target.member in route.draining
+            ]
             self._retired[port] = [server for server in kept if server.clients]
             clients = [client for server in known.values() if server not in kept for client in server.clients]
             resets = 0

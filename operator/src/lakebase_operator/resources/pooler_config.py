@@ -1,6 +1,7 @@
 """Renders the files of poolers and proxies: door.toml (`proxy/config.py`), and PgBouncer's settings and access rules."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from lakebase_operator import naming
 from lakebase_operator.addresses import join_address, split_address
@@ -12,6 +13,7 @@ from lakebase_operator.api.pooler import (
     LOOKUP_DATABASE,
     LOOKUP_FUNCTION,
     MAJOR_LINE,
+    READS_FILE,
     Pooler,
     PoolMode,
 )
@@ -24,6 +26,8 @@ from lakebase_operator.resources.site import Place, Port, Role, Site
 
 INNER_PROXY = "127.0.0.1:6432"
 """Where PgBouncer finds the proxy of its own pod. Pods of an IPv6 cluster have this address, too."""
+_INNER_READ_PROXY = "127.0.0.1:6433"
+"""The same for the PgBouncer that leads to the replicas."""
 _WAIT_SECONDS = 30
 """How long a client waits at the proxy of a pod."""
 _SERVER_IDLE_SECONDS_MAX = 30
@@ -46,11 +50,19 @@ def pooler(cluster: Declared, identity: Identity, name: str, site: Site, major: 
     """Returns the manifest of a pooler. PgBouncer reloads its settings and rules, so they are not part of the revision."""
     place = site.place(name, Role.POOLER)
     listen = {} if site.local_proxy else {"read_write": INNER_PROXY}
-    own = table({"user": site.postgres_user, "password_file": place.password_file}, "[pooler]")
+    own: dict[str, str | bool] = {"user": site.postgres_user, "password_file": place.password_file}
+    settings = {"pgbouncer.ini": _settings(cluster, name, place, site, Port.POSTGRES, site.local_proxy or INNER_PROXY)}
+    if cluster.spec.has_read_pooler:
+        port, local_proxy = site.read_pooler(name)
+        # The revision has the ports, so the pooler restarts with its second PgBouncer.
+        place = replace(place, ports={**place.ports, Port.READ_ONLY: port})
+        listen |= {} if local_proxy else {"read_only": _INNER_READ_PROXY}
+        own["reads"] = True
+        settings[READS_FILE] = _settings(cluster, name, place, site, Port.READ_ONLY, local_proxy or _INNER_READ_PROXY)
+    version = "" if major == POSTGRES_MAJOR else f"{MAJOR_LINE}{major}\n"
     files = {
-        "door.toml": f"{_agent(f'lakebase {cluster.metadata.name}', identity, place, listen)}\n{own}",
-        "pgbouncer.ini": _settings(cluster, name, place, site)
-        + ("" if major == POSTGRES_MAJOR else f"{MAJOR_LINE}{major}\n"),
+        "door.toml": f"{_agent(f'lakebase {cluster.metadata.name}', identity, place, listen)}\n{table(own, '[pooler]')}",
+        **{file: text + version for file, text in settings.items()},
         "pg_hba.conf": pooler_hba(cluster, site),
     }
     return _manifest(name, Role.POOLER, identity, place, files)
@@ -87,15 +99,18 @@ def _agent(title: str, identity: Identity, place: Place, listen: Mapping[str, st
     return "\n".join([table(top), table(ports, "[listen]"), tls(place)])
 
 
-def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
-    """Returns pgbouncer.ini. The agent appends the paths of its own files to the last section."""
+def _settings(cluster: Declared, member: str, place: Place, site: Site, serves: Port, server: str) -> str:
+    """Returns pgbouncer.ini. The agent appends the paths of its own files to the last section.
+
+    serves: the port for its clients. server: `host:port` of the proxy that it connects to.
+    """
     declared, sleep_after_ms = cluster.spec.pooler, cluster.spec.compute.sleep_after
     assert declared is not None, "only a lakebase with spec.pooler has poolers"
     settings = {
         **_DEFAULTS,
         **declared.parameters,
         "listen_addr": place.listen_addresses,
-        "listen_port": place.ports[Port.POSTGRES],
+        "listen_port": place.ports[serves],
         "listen_backlog": 1024,
         "pool_mode": declared.mode.value,
         "auth_type": "hba",
@@ -107,6 +122,9 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
         # PgBouncer fails its clients for this long after a failed login; by default for 15 s.
         "server_login_retry": 0.2,
     }
+    if serves is Port.READ_ONLY:
+        # By default PgBouncer takes the connection that was used last, and so would keep to one replica under a light load.
+        settings["server_round_robin"] = 1
     if sleep_after_ms is not None:
         # PgBouncer takes 0 for never.
         chosen = float(declared.parameters.get("server_idle_timeout", 0)) or _SERVER_IDLE_SECONDS_MAX
@@ -125,9 +143,9 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
         # A cancel request may reach any pooler, which passes it on. With all possible peers, scaling changes no file.
         numbers = {naming.pooler(cluster.metadata.name, ordinal): ordinal + 1 for ordinal in range(INSTANCES_MAX)}
         places = {number: site.place(name, Role.POOLER) for name, number in numbers.items()}
-        lines = (f"{number} = host={peer.host} port={peer.ports[Port.POSTGRES]}\n" for number, peer in places.items())
+        lines = (f"{number} = host={peer.host} port={place.ports[serves]}\n" for number, peer in places.items())
         at_start["peer_id"], peers = str(numbers[member]), f"[peers]\n{''.join(lines)}\n"
-    host, port = split_address(site.local_proxy or INNER_PROXY)
+    host, port = split_address(server)
     return (
         f"[databases]\n* = host={host} port={port}\n\n"
         f"[users]\n{POOLER_ROLE} = pool_size={_LOOKUP_CONNECTIONS}\n\n{peers}"

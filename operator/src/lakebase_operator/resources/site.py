@@ -42,7 +42,7 @@ class Port(StrEnum):
     ADMIN = "admin"
     METRICS = "metrics"
     READ_ONLY = "read-only"
-    """A proxy's port for the clients of the read-only endpoints."""
+    """A proxy's port for the clients of the read-only endpoints, and a pooler's for reads."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +114,10 @@ class Site(Protocol):
     @property
     def superusers(self) -> tuple[str, ...]:
         """System users that may connect as the superuser through the local socket; if empty, every user that can open it."""
+        ...
+
+    def read_pooler(self, name: str) -> tuple[int, str]:
+        """Returns a pooler's port for reads, and `host:port` of the local proxy's read-only endpoint; empty without one."""
         ...
 
     def postgres_bin_dir(self, major: int) -> str:

@@ -148,6 +148,8 @@ class KubernetesTarget(Target):
         name, spec = self.name, self.declared_spec()
         if pooler and spec.pooler is None:
             raise CommandFailed(f"{name} has no pooler")
+        if pooler and read_only and not spec.has_read_pooler:
+            raise CommandFailed(f"the pooler of {name} has no port for reads: set spec.pooler.readOnly to true")
         found = find_user(spec, user, is_branch=self.is_branch)
         secret = found.secret or (naming.superuser if found.is_superuser else naming.application)(name)
         stored = self.session.get("Secret", secret)
@@ -159,7 +161,8 @@ class KubernetesTarget(Target):
         encoded = cast("dict[str, str]", stored.get("data") or {}).get("password", "")
         password = read_password(base64.b64decode(encoded), f"`password` in Secret {secret}")
         service = naming.pooler_service if pooler else naming.read_only if read_only else naming.read_write
-        return Login(f"{service(name)}.{self.namespace}", PORTS[Port.POSTGRES], found.name, password, found.database)
+        port = PORTS[Port.READ_ONLY if pooler and read_only else Port.POSTGRES]
+        return Login(f"{service(name)}.{self.namespace}", port, found.name, password, found.database)
 
     def declared_spec(self) -> ClusterSpec:
         return self.manifest().spec

@@ -4,7 +4,7 @@ import asyncio
 
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.users import find_user
-from lakebase_operator.platform.local.directory import Directory
+from lakebase_operator.platform.local.directory import READ_ONLY, Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pooler_port
@@ -19,7 +19,7 @@ def declared_login(directory: Directory, endpoint: str, *, pooler: bool, user: s
         # Refuses an expired branch, before it is given a port.
         target.read_status()
     spec = target.accepted_spec() if user is None else target.declared_spec()
-    port = pooler_port(directory) if pooler else directory.endpoint(endpoint)
+    port = pooler_port(directory, read_only=endpoint == READ_ONLY) if pooler else directory.endpoint(endpoint)
     if user is None and spec.bootstrap.login is None:
         # An imported database brings its own users and passwords.
         return Login(directory.loopback, port, "", "", "")

@@ -15,7 +15,7 @@ def reconnect_pooler(directory: Directory) -> None:
         raise NotReady("this lakebase has no pooler")
     name = naming.pooler(declared.metadata.name, 0)
     try:
-        reconnect(directory.volume(name) / "data")
+        reconnect(directory.volume(name) / "data", has_reads=declared.spec.has_read_pooler)
     except ConsoleError as error:
         raise NotReady(f"{name}: {error}") from error
     print(f"{name} {RECONNECTED}")

@@ -1,5 +1,7 @@
 """Decides where clients are sent: the read-write endpoint leads to the primary, the read-only endpoint to replicas."""
 
+from dataclasses import replace
+
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.quantities import parse_lsn
@@ -26,6 +28,8 @@ def keep_endpoints(draft: Draft, _log: Log) -> None:
         return
     served = "" if primary and has_ended(draft, primary) else primary
     wanted = endpoints_for(draft, served, read_only_members(draft, served))
+    if draft.site.local_proxy and draft.stored.draining:
+        wanted = replace(wanted, draining=draft.stored.draining)
     if not draft.has_clients or is_closed_for_sleep(draft):
         wanted = endpoints_for(draft)
     if (primary or draft.stored.is_fenced) and draft.observed.endpoints != wanted:
@@ -114,6 +118,8 @@ def serves_reads(draft: Draft, name: str) -> bool:
     A replica starts at the last checkpoint, and would show clients old data. It is added once it has replayed the commit position
     in the status and nearly all of the log; after that it stays, even if it lags.
     """
+    if name in draft.stored.draining:
+        return False
     is_listed = name in draft.observed.endpoints.read_only
     report = draft.compute(name)
     if report is not None:

@@ -73,7 +73,8 @@ def keep_pause(draft: Draft) -> None:
         elif not key and report.pooler.state in _HOLDING:
             # A proxy without a target holds the pooler's connections, but one with an old target would let them fail.
             target = (report.route or draft.observed.endpoints).read_write
-            if not serving or target in ("", serving):
+            # Until the switch, readers would connect to the promoted replica, and then be reset.
+            if not serving or target == serving or not (target or draft.spec.has_read_pooler):
                 draft.do(ResumePooler(name))
 
 

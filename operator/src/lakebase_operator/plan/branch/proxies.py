@@ -44,7 +44,7 @@ def keep_proxies(draft: Draft, _log: Log) -> None:
     if draft.stored.bootstrap.declared:
         kept = [it for it in manifests if it.name not in removed and not _lacks_role(draft, it)]
         _restart_one(draft, [outdated for manifest in kept for outdated in keep_member(draft, manifest)])
-    if not draft.site.local_proxy:
+    if not draft.site.local_proxy or draft.spec.has_read_pooler:
         _route(draft, shared)
     if not draft.site.local_proxy and draft.kind is Kind.MAIN:
         _share_proxy(draft)
@@ -156,13 +156,16 @@ def _route(draft: Draft, shared: str) -> None:
     if not draft.observed.proxies:
         return
     pointed = (step.endpoints for step in draft.steps if isinstance(step, PointEndpoints))
-    endpoints = next(pointed, draft.observed.endpoints)
+    # To a pooler on one machine, a route says that the local proxy has other replicas by now.
+    endpoints = draft.observed.endpoints if draft.site.local_proxy else next(pointed, draft.observed.endpoints)
     route = Route(
         read_write=endpoints.read_write,
         read_only=endpoints.read_only,
         is_fenced=draft.spec.fenced,
         is_asleep=is_closed_for_sleep(draft),
         why="" if endpoints.read_write else why_no_primary(draft),
+        # A pooler of an earlier release would not report this back, and get its route again in each round.
+        draining=draft.stored.draining if draft.spec.has_read_pooler else (),
     )
     for name, last in sorted(draft.observed.proxies.items()):
         if last.report is not None and last.report.route != route and not last.failures:

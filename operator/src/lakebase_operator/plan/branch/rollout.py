@@ -16,6 +16,7 @@ from lakebase_operator.plan.branch.differences import compare
 from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.branch.pooler_pause import pause_for_restart, pause_poolers
 from lakebase_operator.plan.branch.preparation import holds_jobs, is_sealed
+from lakebase_operator.plan.branch.read_scaling import drop_or_drain, follow_drains
 from lakebase_operator.plan.branch.resize_or_restart import resize_in_place
 from lakebase_operator.plan.branch.roles import needs_libraries, wanted_preloads
 from lakebase_operator.plan.branch.store_check import may_restart
@@ -422,8 +423,11 @@ def scale_computes(draft: Draft, _log: Log) -> None:
         declared = declared.model_copy(update={"replicas": 0, "spares": 0})
     elif needs_trial(draft):
         declared = declared.model_copy(update={"replicas": 1})
+    if follow_drains(draft, declared.replicas):
+        return
     others = [grant for grant in stored.computes if grant.name != stored.primary]
-    spares, followers = [it for it in others if it.is_spare], [it for it in others if not it.is_spare]
+    spares = [it for it in others if it.is_spare]
+    followers = [it for it in others if not it.is_spare and it.name not in stored.draining]
     lost = [(grant, why) for grant in others if (why := _lost(draft, grant.name))]
     if lost:
         grant, why = lost[0]
@@ -451,8 +455,7 @@ def _drop(draft: Draft, among: list[ComputeGrant], why: str) -> None:
     starting = [grant for grant in among if not is_replica(draft.compute(grant.name))]
     last = [it.source.primary for it in stored.failovers[:1] if len(stored.spares) < draft.spec.compute.spares]
     leaving = (silent or starting or [grant for grant in among if grant.name in last] or among)[-1]
-    draft.grant(computes=tuple(grant for grant in stored.computes if grant != leaving))
-    draft.event("ComputeRemoved", f"{leaving.name} {why}")
+    drop_or_drain(draft, leaving, why)
 
 
 def _lost(draft: Draft, name: str) -> str:

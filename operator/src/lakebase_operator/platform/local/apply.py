@@ -207,7 +207,12 @@ class Applier:
         read_write = [target(endpoints.read_write)] if endpoints.read_write else []
         read_only = [target(name) for name in endpoints.read_only]
         self._directory.targets.set(
-            read_write, read_only, is_fenced=cluster.spec.fenced, is_asleep=endpoints.is_asleep, why=endpoints.why
+            read_write,
+            read_only,
+            is_fenced=cluster.spec.fenced,
+            is_asleep=endpoints.is_asleep,
+            why=endpoints.why,
+            draining=endpoints.draining,
         )
 
 

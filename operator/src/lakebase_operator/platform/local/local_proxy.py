@@ -8,6 +8,7 @@ connection that closes when the session ends.
 import asyncio
 import json
 import logging
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
@@ -37,9 +38,10 @@ class Targets:
     read_only: list[Target] = field(default_factory=list[Target])
     # The lakebase is fenced, so read-write clients are refused instead of waiting for a primary.
     is_fenced: bool = False
-    # These two are as in `Route`.
+    # These three are as in `Route`.
     is_asleep: bool = False
     why: str = ""
+    draining: list[str] = field(default_factory=list[str])
     # Only in the local proxy's confirmation: clients that have begun to log in at a port without a target.
     waiting: int = field(default=0, compare=False)
 
@@ -66,10 +68,11 @@ class TargetFiles:
         is_fenced: bool = False,
         is_asleep: bool = False,
         why: str = "",
+        draining: Sequence[str] = (),
     ) -> None:
         """Sets the targets of both ports; durable on return."""
         known = self.wanted()
-        fresh = Targets(known.version + 1, read_write, read_only, is_fenced, is_asleep, why)
+        fresh = Targets(known.version + 1, read_write, read_only, is_fenced, is_asleep, why, list(draining))
         if fresh == replace(known, version=fresh.version):
             return
         write_durably(self._targets, json.dumps(asdict(fresh), indent=1))
@@ -147,7 +150,8 @@ class LocalProxy(Proxy):
         if wanted != self._targets:
             self._targets = wanted
             primary = next(iter(wanted.read_write), None)
-            self.route(Route(primary, tuple(wanted.read_only), wanted.is_fenced, wanted.is_asleep, wanted.why))
+            read_only, draining = tuple(wanted.read_only), tuple(wanted.draining)
+            self.route(Route(primary, read_only, wanted.is_fenced, wanted.is_asleep, wanted.why, draining))
 
     def _report(self) -> None:
         known, fresh = self._reported, replace(self._targets, waiting=self.waiting)

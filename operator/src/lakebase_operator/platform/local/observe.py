@@ -184,4 +184,6 @@ class Observer:
 def _endpoints(forwarded: Targets) -> Endpoints:
     first = forwarded.read_write[0].member if forwarded.read_write else ""
     read_only = tuple(target.member for target in forwarded.read_only)
-    return Endpoints(first, read_only, is_asleep=forwarded.is_asleep, why=forwarded.why)
+    return Endpoints(
+        first, read_only, is_asleep=forwarded.is_asleep, why=forwarded.why, draining=tuple(forwarded.draining)
+    )

@@ -25,8 +25,8 @@ def pgbouncer_for(directory: Directory, declared: LakebaseCluster) -> str:
         raise NotReady(str(error)) from error
 
 
-def pooler_port(directory: Directory) -> int:
-    """Returns the port for the pooler's clients. Raises: NotReady if no pooler is declared."""
+def pooler_port(directory: Directory, *, read_only: bool = False) -> int:
+    """Returns the port for the pooler's clients. Raises: NotReady if no such pooler is declared."""
     if directory.branch:
         raise NotReady("a branch has no pooler: leave out --pooler")
     declared = read_manifest(directory)
@@ -34,4 +34,9 @@ def pooler_port(directory: Directory) -> int:
         raise NotReady(
             "this lakebase has no pooler: add `pooler: {}` to the spec of its manifest, and run `up -f FILE`"
         )
-    return directory.ports.member(naming.pooler(declared.metadata.name, 0), Role.POOLER)[Port.POSTGRES]
+    name = naming.pooler(declared.metadata.name, 0)
+    if not read_only:
+        return directory.ports.member(name, Role.POOLER)[Port.POSTGRES]
+    if not declared.spec.has_read_pooler:
+        raise NotReady("the pooler has no port for reads: set spec.pooler.readOnly to true, and run `up -f FILE`")
+    return directory.ports.choose([f"{name} {Port.READ_ONLY.value}"])[0]

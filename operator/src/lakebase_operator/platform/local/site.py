@@ -17,7 +17,7 @@ from lakebase_operator.platform.admin_access import AdminAddress, Credentials
 from lakebase_operator.platform.local.backup_store import STORAGE_VARIABLES, backup_directories
 from lakebase_operator.platform.local.certificates import OPERATOR, Authority
 from lakebase_operator.platform.local.confinement import Confinement
-from lakebase_operator.platform.local.directory import READ_WRITE, Directory, Settings, owner_of
+from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory, Settings, owner_of
 from lakebase_operator.platform.local.lakehouse import lake_directory
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.role_passwords import RolePasswords
@@ -77,6 +77,11 @@ class LocalSite:
     def read_write_port(self) -> int:
         """The port of the read-write endpoint. Read once: the file has the ports of all branches."""
         return self.directory.endpoint(READ_WRITE)
+
+    def read_pooler(self, name: str) -> tuple[int, str]:
+        """Returns the pooler's port for reads, which is chosen on the first call, and the read-only endpoint."""
+        [port] = self.directory.ports.choose([f"{name} {Port.READ_ONLY.value}"])
+        return port, join_address(self.settings.loopback, self.directory.endpoint(READ_ONLY))
 
     def postgres_bin_dir(self, major: int) -> str:
         """Returns the directory of this major's programs; without them Debian's, which the compute then reports as missing."""

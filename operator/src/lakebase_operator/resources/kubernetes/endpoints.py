@@ -54,11 +54,11 @@ def leading_to(role: Role, owner: Owner) -> list[str]:
     return [naming.pooler_service(owner.name)] if role is Role.POOLER else []
 
 
-def endpoint(name: str, owner: Owner, declared: Service) -> Object:
+def endpoint(name: str, owner: Owner, declared: Service, ports: Sequence[Port] = (Port.POSTGRES,)) -> Object:
     """Returns the Service of an endpoint."""
     spec: Object = {
         "type": declared.type.value,
-        "ports": [{**_PORT, "port": PORTS[Port.POSTGRES]}],
+        "ports": [{**_PORT, "name": port.value, "port": PORTS[port]} for port in ports],
         **_affinity(declared),
         **({"ipFamilyPolicy": declared.ip_family_policy.value} if declared.ip_family_policy else {}),
     }

@@ -5,13 +5,14 @@ from collections.abc import Mapping
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.api.pooler import READS_FILE
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.roles import ROLES
-from lakebase_operator.resources.site import Role
+from lakebase_operator.resources.site import Port, Role
 
 KIND_OF: Mapping[Role, str] = {
     Role.SAFEKEEPER: "Safekeeper",
@@ -33,7 +34,7 @@ def service(manifest: Manifest, owner: Owner) -> Object:
     """Returns the member's Service: an address that outlives the pod, and leads to the pod even while it is not ready."""
     ports = [
         {"name": port.value, "port": PORTS[port], "targetPort": PORTS[port], "protocol": "TCP"}
-        for port in ROLES[manifest.role].ports
+        for port in (*ROLES[manifest.role].ports, *([Port.READ_ONLY] if READS_FILE in manifest.files else []))
     ]
     selector = {**owner.labels, naming.LABEL_MEMBER: manifest.name}
     spec = {"selector": selector, "publishNotReadyAddresses": True, "ports": ports}

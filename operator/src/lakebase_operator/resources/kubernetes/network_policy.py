@@ -41,9 +41,9 @@ def policies(owner: Owner, operator_namespace: str) -> list[Object]:
     return [*found, _policy(owner, "branches", _of_role(owner, Role.SAFEKEEPER), [branches])]
 
 
-def proxy_policy(owner: Owner, role: Role) -> Object:
+def proxy_policy(owner: Owner, role: Role, *, has_read_pooler: bool = False) -> Object:
     """Returns the policy that admits any client to the poolers, or to the proxy."""
-    ports = (port for port in (Port.POSTGRES, Port.READ_ONLY) if port in ROLES[role].ports)
+    ports = (port for port in (Port.POSTGRES, Port.READ_ONLY) if port in ROLES[role].ports or has_read_pooler)
     rules = [_ports(*ports)]
     if role is Role.PROXY and not owner.host:
         rules.append({"ports": [{"protocol": "TCP", "port": BRANCH_PORTS[0], "endPort": BRANCH_PORTS[-1]}]})

@@ -6,12 +6,13 @@ from lakebase_operator.resources.kubernetes.endpoints import endpoint
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.network_policy import proxy_policy
 from lakebase_operator.resources.kubernetes.overlay import merged
-from lakebase_operator.resources.site import PROXY_ROLES, Role
+from lakebase_operator.resources.site import PROXY_ROLES, Port, Role
 
 
 def shared_by(role: Role, owner: Owner, spec: ClusterSpec, *, has_network_policies: bool) -> list[Object]:
     """Returns the objects that the members of a role need for their clients; none for the roles of the engine."""
-    found = [proxy_policy(owner, role)] if has_network_policies and role in PROXY_ROLES else []
+    has_policy = has_network_policies and role in PROXY_ROLES
+    found = [proxy_policy(owner, role, has_read_pooler=spec.has_read_pooler)] if has_policy else []
     if role is not Role.POOLER or spec.pooler is None:
         return found
     name, poolers = naming.pooler_service(owner.name), {**owner.labels, naming.LABEL_ROLE: role.value}
@@ -23,7 +24,8 @@ def shared_by(role: Role, owner: Owner, spec: ClusterSpec, *, has_network_polici
     }
     budget = new_object("PodDisruptionBudget", metadata(owner, name, role=role.value), spec=limits)
     # With a selector, Kubernetes takes a failed pooler out of the Service, also while the operator is down.
-    service = merged(endpoint(name, owner, spec.services.pooler), {"spec": {"selector": poolers}})
+    ports = (Port.POSTGRES, Port.READ_ONLY) if spec.has_read_pooler else (Port.POSTGRES,)
+    service = merged(endpoint(name, owner, spec.services.pooler, ports), {"spec": {"selector": poolers}})
     return [*found, service, budget]
 
 

@@ -63,6 +63,10 @@ class PodSite:
         """Returns where an image has this major's programs."""
         return _BIN_OF_MAJOR.format(major)
 
+    def read_pooler(self, name: str) -> tuple[int, str]:
+        """Returns the port that all poolers have for reads."""
+        return PORTS[Port.READ_ONLY], ""
+
     def has_library(self, name: str, major: int) -> bool:
         """Returns True: the operator cannot look into an image."""
         return True

@@ -14,6 +14,8 @@ _POLL_MS_MAX = 60_000
 """Sleep begins late by a fifth of `sleepAfter`, or by this much, at most."""
 _RESTORING_MS = 500
 """A restore notes whether the state that it leaves has subscriptions."""
+_DRAINING_MS = 500
+"""A replica that drains is removed when it has no session."""
 _NAMES_MAX = 5
 """The most roles or databases that a message names."""
 
@@ -33,10 +35,12 @@ def activity_age_ms_max(spec: ClusterSpec, status: ClusterStatus) -> int | None:
         return None
     if status.restore is not None and status.restore.successor is not None:
         return _RESTORING_MS
+    if period is not None and status.sleep is not None and status.sleep.phase is SleepPhase.CLOSED:
+        return 0
+    if status.draining:
+        return _DRAINING_MS
     if period is None:
         return None
-    if status.sleep is not None and status.sleep.phase is SleepPhase.CLOSED:
-        return 0
     return min(period // _POLLS_PER_PERIOD, _POLL_MS_MAX)
 
 

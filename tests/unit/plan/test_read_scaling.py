@@ -1,0 +1,91 @@
+"""The selector for autoscalers, replicas that drain before they go, and the route of the pooler for reads."""
+
+import pytest
+
+from control_plane.scenes import cluster, look, ready, serving, with_status
+from control_plane.world import World
+from lakebase_operator.plan.branch.read_scaling import DRAIN_MS_MAX
+from lakebase_operator.plan.client_model import Sessions
+from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.plan.planner import plan
+
+
+def draining(*, has_local_proxy: bool = False, replicas: int = 1) -> World:
+    """A lakebase that had two replicas, whose computes have a session each, and that has just begun to drain."""
+    world = serving(has_local_proxy=has_local_proxy, pooler={"readOnly": True}, compute={"replicas": 2})
+    world.settle()
+    world.host.sessions = (Sessions("app", "client"),)
+    world.declare(compute={"replicas": replicas})
+    world.until("no client is sent to demo-2", lambda: "demo-2" not in world.host.endpoints.read_only)
+    return world
+
+
+def test_selector_has_the_replicas_that_the_status_counts() -> None:
+    """An autoscaler averages over these pods. An idle spare or a busy primary among them would mislead it."""
+    world = serving(compute={"replicas": 1, "spares": 1})
+    world.settle()
+    assert (world.status.replicas, world.status.spares) == (1, ("demo-2",))
+    assert world.status.selector == "lakebase.dev/cluster=demo,lakebase.dev/member in (demo-1)"
+
+    world.declare(compute={"replicas": 0})
+    world.converge()
+
+    assert (world.status.replicas, world.status.selector) == (0, "lakebase.dev/cluster=demo,lakebase.dev/member in ()")
+
+
+def test_status_of_an_earlier_release_is_not_written_for_the_selector() -> None:
+    """A new operator leaves an idle lakebase as it is."""
+    decided = plan(cluster(), with_status(look(ready()), selector=None))
+
+    assert decided.steps == ()
+
+
+@pytest.mark.parametrize("has_local_proxy", [True, False])
+def test_replica_goes_when_its_sessions_have_ended(has_local_proxy: bool) -> None:
+    """Until then the proxies keep its connections, and it is not counted."""
+    world = draining(has_local_proxy=has_local_proxy)
+    began = world.now
+    world.until("a third of the limit is over", lambda: world.now > began + DRAIN_MS_MAX // 3, ticks=5)
+    routes = {(it.route.read_only, it.route.draining) for it in world.proxies.values() if it.route}
+    assert routes == {(("demo-1",), ("demo-2",))}
+    assert world.host.endpoints.draining == (("demo-2",) if has_local_proxy else ())
+    assert (world.status.draining, world.status.replicas) == (("demo-2",), 1)
+
+    world.host.sessions = ()
+    world.until("it is gone", lambda: "demo-2" not in world.agents)
+
+    assert world.now < began + DRAIN_MS_MAX // 2
+
+
+def test_replicas_drain_side_by_side_and_no_longer_than_the_limit() -> None:
+    """An application's own pool never closes its connections."""
+    world = draining(replicas=0)
+    began = world.now
+
+    world.until("both are gone", lambda: set(world.agents) == {"demo-0"}, ticks=5)
+
+    assert 0.9 * DRAIN_MS_MAX < world.now - began < 1.3 * DRAIN_MS_MAX
+
+
+def test_replica_that_is_needed_again_stays() -> None:
+    """It has a warm cache, and its sessions go on."""
+    world = draining()
+    instance = world.agents["demo-2"].instance
+
+    world.declare(compute={"replicas": 2})
+    world.settle()
+
+    assert (world.host.endpoints.read_only, world.agents["demo-2"].instance) == (("demo-1", "demo-2"), instance)
+
+
+def test_replica_that_is_promoted_stops_draining() -> None:
+    """The old primary goes in its place."""
+    world = draining()
+
+    world.request = Request("r", RequestKind.SWITCHOVER, "demo-2")
+    world.until("it is the primary", lambda: world.status.primary == "demo-2")
+    world.host.sessions = ()
+    world.converge()
+
+    assert world.status.primary == "demo-2"
+    assert [grant.drains_since_ms for grant in world.status.computes] == [None, None]
