@@ -116,7 +116,7 @@ def test_a_removed_release_can_be_installed_in_another_namespace() -> None:
         "crd",
         *(
             f"{plural}.lakebase.dev"
-            for plural in ("lakebaseclusters", "branches", "safekeepers", "pageservershards", "computes")
+            for plural in ("lakebaseclusters", "branches", "databases", "safekeepers", "pageservershards", "computes")
         ),
     ]
     # Make the CRDs look as if a removed release had left them behind.

@@ -1,5 +1,6 @@
 """Clients behind the pooler of a local lakebase: planned changes cost no error, and a lost primary only open transactions."""
 
+import json
 import shutil
 import signal
 import subprocess
@@ -10,9 +11,11 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.platform.local.directory import OPERATOR
 from lakebase_testing.environment import IS_SOAK, environment
+from lakebase_testing.examples import example_manifest
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.pooled import kill_primary, pooled_lakebase, switch_over, wait_replica
 from lakebase_testing.tellers import Tellers
@@ -177,6 +180,29 @@ def test_setting_that_needs_a_restart_costs_no_error(lakebase: LocalLakebase, re
     # A clean stop skips no values. With a replica the primary changes by a switchover, which may.
     following = lakebase.command("psql", "-Atc", f"select nextval('ids_{replicas}')").stdout
     assert 2 <= int(following) <= (34 if replicas else 2)
+
+
+@pytest.mark.promise("The owner of a Database reaches no other database")
+def test_tenants_are_apart_behind_the_pooler_too(lakebase: LocalLakebase) -> None:
+    """The pooler logs in as its client. Removing a Database's file also ends its connections there."""
+    file, logins = lakebase.root / "tenants.yaml", lakebase.directory.secrets / "databases"
+    documents = ({**example_manifest("database.yaml"), "metadata": {"name": name}} for name in ("app", "one", "two"))
+    file.write_text("\n---\n".join(map(json.dumps, documents)))
+
+    said = lakebase.command("up", "-f", str(file), check=False)
+
+    assert (said.returncode, 'Database app: the lakebase has a role or a database "app"' in said.stderr) == (1, True)
+    password = json.loads((logins / "one.json").read_text())["password"]
+    dsn = make_conninfo(lakebase.dsn(pooler=True), user="one", password=password, dbname="one")
+    for database, error in (("two", "permission denied for database"), ("app", "only to its own database")):
+        with pytest.raises(psycopg.OperationalError, match=error), psycopg.connect(dsn, dbname=database) as connection:
+            connection.execute("select 1")
+    with psycopg.connect(dsn, autocommit=True) as connection:
+        connection.execute("create table t ()")
+        for login in logins.iterdir():
+            login.unlink()
+        with pytest.raises(psycopg.OperationalError):
+            connection.execute("select pg_sleep(60)")
 
 
 def test_pooler_keeps_its_address(lakebase: LocalLakebase) -> None:

@@ -1,6 +1,7 @@
 """Declared roles and databases: the statements on a stock PostgreSQL, then the whole way in a lakebase on one machine."""
 
 import asyncio
+import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from lakebase_operator.plan.roles_model import Entry, PoolerRole, RotatedRole
 from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_testing.environment import scratch
-from lakebase_testing.examples import example_field
+from lakebase_testing.examples import EXAMPLES, example_field
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import StockServer, base_backup
 from lakebase_testing.waiting import wait_for
@@ -270,7 +271,10 @@ def test_only_the_pooler_gets_verifiers_and_only_of_roles_that_may_log_in(scene:
 
 @pytest.mark.promise("Declared roles and databases follow the manifest and the password file, also after a restore")
 def test_a_lakebase_follows_manifest_and_password_file_also_over_a_restore() -> None:
-    """`up` and `restore` return when the entries are in force. The lakebase's password does not open a branch."""
+    """`up` and `restore` return when the entries are in force. The lakebase's password does not open a branch.
+
+    The same goes for a Database.
+    """
     with LocalLakebase() as lakebase:
         with lakebase.connect() as connection:
             [(before,)] = connection.execute("SELECT pg_current_wal_flush_lsn()::text").fetchall()
@@ -291,9 +295,15 @@ def test_a_lakebase_follows_manifest_and_password_file_also_over_a_restore() -> 
         lakebase.up()
         with psycopg.connect(dsn, user="shop", password="rotated") as connection:
             connection.execute("SET ROLE tenant")
-        assert not admits(lakebase.branch("preview").dsn(), "shop", "rotated")
+        lakebase.command("up", "-f", str(EXAMPLES / "database.yaml"))
+        tenant = json.loads((lakebase.directory.secrets / "databases" / "orders.json").read_text())
+        preview = lakebase.branch("preview")
+        assert not admits(preview.dsn(), "shop", "rotated")
+        assert not admits(preview.dsn(), "orders", tenant["password"])
+        psycopg.connect(preview.superuser("orders")).close()
 
         lakebase.restore(str(before))
+        psycopg.connect(tenant["uri"]).close()
         with psycopg.connect(dsn, user="shop", password="rotated", dbname="shop") as connection:
             connection.execute("CREATE TABLE orders.t AS SELECT similarity('a', 'b')")
         lakebase.settled()

@@ -31,9 +31,13 @@ def pods(file: str) -> dict[str, Object]:
     return {str(metadata(found)["name"]): found for found in made if found["kind"] == "Pod"}
 
 
-def test_only_two_examples_are_neither_a_lakebase_nor_a_branch() -> None:
+def test_only_these_examples_are_neither_a_lakebase_nor_a_branch() -> None:
     """An example that both lists overlooked would be validated by no test."""
-    assert set(FILES) - {*lakebase_examples(), *branch_examples()} == {"objectstore.yaml", "replica-autoscaler.yaml"}
+    assert set(FILES) - {*lakebase_examples(), *branch_examples()} == {
+        "objectstore.yaml",
+        "replica-autoscaler.yaml",
+        "database.yaml",
+    }
 
 
 @pytest.mark.parametrize("file", branch_examples())

@@ -10,7 +10,7 @@ from lakebase_operator.platform.kubernetes.custom_resources import read_status
 from lakebase_operator.resources.kubernetes.meta import Object
 
 
-@pytest.mark.parametrize("plural", ["lakebaseclusters", "branches"])
+@pytest.mark.parametrize("plural", ["lakebaseclusters", "branches", "databases"])
 def test_a_new_resource_is_behind_its_generation_and_has_no_stored_status(plural: str) -> None:
     """Regression: Flux took a resource without a status for ready, and started its dependants."""
     definition = yaml.load((Path(__file__).parents[2] / "crds" / f"{plural}.yaml").read_text(), yaml.CSafeLoader)

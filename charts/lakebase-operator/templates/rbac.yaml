@@ -4,12 +4,12 @@ Server-side apply (patch) also needs `create` for a missing object. On OpenShift
 permission to delete the object, so `delete` is granted even for kinds that the operator never deletes.
 */}}
 {{- define "lakebase-operator.rules" -}}
-# kopf watches LakebaseClusters. The status is replaced as a whole.
+# The status is replaced as a whole.
 - apiGroups: [lakebase.dev]
-  resources: [lakebaseclusters]
+  resources: [lakebaseclusters, databases]
   verbs: [get, list, watch]
 - apiGroups: [lakebase.dev]
-  resources: [lakebaseclusters/status, branches/status]
+  resources: [lakebaseclusters/status, branches/status, databases/status]
   verbs: [update]
 # The operator creates no Branch. Before it removes a deleted branch's data, a dry run of `create` tells it whether the whole
 # namespace or the resource's definition is being deleted.
@@ -36,7 +36,7 @@ permission to delete the object, so `delete` is granted even for kinds that the 
   verbs: [get, list, watch, create, patch, delete]
 # Certificates, logins, and the authorities and object storage keys that manifests name. The operator watches only the metadata of
 # its own Secrets, to recreate deleted Secrets, but RBAC cannot grant so little. Of foreign Secrets it lists only those that
-# are labelled as passwords of declared roles.
+# are labelled as passwords of declared roles or as logins of Databases.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, list, watch, create, patch, delete]

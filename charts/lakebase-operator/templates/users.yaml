@@ -12,7 +12,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [lakebase.dev]
-    resources: [lakebaseclusters, branches, safekeepers, pageservershards, computes]
+    resources: [lakebaseclusters, branches, databases, safekeepers, pageservershards, computes]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -25,7 +25,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [lakebase.dev]
-    resources: [lakebaseclusters, branches]
+    resources: [lakebaseclusters, branches, databases]
     verbs: [create, update, patch, delete, deletecollection]
   # For `kubectl scale`, which sets the number of replicas.
   - apiGroups: [lakebase.dev]

@@ -29,6 +29,7 @@ from lakebase_operator.platform.kubernetes.access import access_to
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.branch_reconciler import BranchReconciler
 from lakebase_operator.platform.kubernetes.custom_resources import OVER, owner_of
+from lakebase_operator.platform.kubernetes.database_objects import LABEL as LABEL_DATABASE
 from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.kubeconfig import Access, find_access
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
@@ -37,14 +38,15 @@ from lakebase_operator.platform.kubernetes.pod_status import target_of
 from lakebase_operator.platform.kubernetes.reconciler import RESTART_SECONDS, ClusterReconciler
 from lakebase_operator.platform.kubernetes.removal import begin_removals
 from lakebase_operator.platform.kubernetes.settings import Settings, read_settings
-from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
+from lakebase_operator.platform.kubernetes.tenancy import report_strays
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, lakebase_of, metadata
 from lakebase_operator.platform.kubernetes.watchdog import guard
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.measurements import Measurements, measure, read_port
 from lakebase_operator.platform.rounds import TimeShare
 from lakebase_operator.platform.top_statements import statements_for_page
 from lakebase_operator.platform.user_messages import CommandFailed
-from lakebase_operator.resources.kubernetes.meta import BRANCH, Object
+from lakebase_operator.resources.kubernetes.meta import BRANCH, DATABASE, Object
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port
 from lakebase_operator.summary.situation import Situation
@@ -59,6 +61,7 @@ _log = logging.getLogger("lakebase.operator")
 _REQUEST_SECONDS = 10
 _VANISHED_SECONDS = 60.0
 _REMOVAL_SECONDS = 10.0
+_STRAYS_SECONDS = 3.0
 # Branches wait for their turn among themselves, so that fifty new ones delay no lakebase's round by more than a few of theirs.
 _BRANCHES_OBSERVED_MAX = 4
 UI_PORT = 8081
@@ -127,6 +130,10 @@ class Fleet(Collector):
         present = {uid for uid, _, _ in self._reconcilers.values()}
         await begin_removals(self._api, self.objects, self._settings, present, self._retained)
 
+    async def report_stray_databases(self) -> None:
+        """Says in the status of each Database without a lakebase that it has none."""
+        await report_strays(self._api, self.objects, self._settings.namespaces, self._reconcilers.__contains__)
+
     def _start(self, key: tuple[str, str], found: Object) -> None:
         _log.info("reconciling %s/%s", *key)
         namespace, cluster = key
@@ -167,7 +174,13 @@ class Fleet(Collector):
             self._branch_changed(found, is_gone)
             return
         namespace, noted = str(metadata(found)["namespace"]), labels(found)
-        if naming.LABEL_BRANCH_OF not in noted:
+        if found["kind"] == DATABASE or (found["kind"] == "Secret" and LABEL_DATABASE in noted):
+            database = (
+                found if found["kind"] == DATABASE else self.objects.get(DATABASE, namespace, noted[LABEL_DATABASE])
+            )
+            if database is not None and (host := self._host(*lakebase_of(database))) is not None:
+                host.tenancy.changed()
+        elif naming.LABEL_BRANCH_OF not in noted:
             host = self._host(namespace, noted.get(naming.LABEL_CLUSTER, ""))
             if host is not None:
                 host.changed(found, is_gone)
@@ -364,6 +377,7 @@ async def _lead(fleet: Fleet, lease: Lease, settings: Settings, access: Access, 
         tasks.create_task(_watch(fleet, settings, access, ending))
         tasks.create_task(_every(_VANISHED_SECONDS, fleet.forget_vanished))
         tasks.create_task(_every(_REMOVAL_SECONDS, fleet.remove_objects))
+        tasks.create_task(_every(_STRAYS_SECONDS, fleet.report_stray_databases))
 
 
 async def _every(seconds: float, work: Callable[[], Awaitable[None]]) -> None:

@@ -48,6 +48,7 @@ rules:
   resources:
   - lakebaseclusters
   - branches
+  - databases
   verbs:
   - create
   - update
@@ -79,6 +80,7 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters
+  - databases
   verbs:
   - get
   - list
@@ -88,6 +90,7 @@ rules:
   resources:
   - lakebaseclusters/status
   - branches/status
+  - databases/status
   verbs:
   - update
 - apiGroups:
@@ -245,6 +248,7 @@ rules:
   resources:
   - lakebaseclusters
   - branches
+  - databases
   - safekeepers
   - pageservershards
   - computes

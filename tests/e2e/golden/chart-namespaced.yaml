@@ -147,6 +147,7 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters
+  - databases
   verbs:
   - get
   - list
@@ -156,6 +157,7 @@ rules:
   resources:
   - lakebaseclusters/status
   - branches/status
+  - databases/status
   verbs:
   - update
 - apiGroups:
@@ -325,6 +327,7 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters
+  - databases
   verbs:
   - get
   - list
@@ -334,6 +337,7 @@ rules:
   resources:
   - lakebaseclusters/status
   - branches/status
+  - databases/status
   verbs:
   - update
 - apiGroups:

@@ -19,6 +19,7 @@ from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.bootstrap import RESTORE_FIXED, STANDBY_FIXED, STANDBY_STAYS, Bootstrap, Initdb, Standby
 from lakebase_operator.api.compute import Compute, Volume
 from lakebase_operator.api.container import Resources
+from lakebase_operator.api.database import Tenants
 from lakebase_operator.api.lakehouse import Lakehouse
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import Model, rules
@@ -273,6 +274,7 @@ class ClusterSpec(Model):
     """PostgreSQL roles. An entry is applied when it or its Secret changes, and after a restore."""
     databases: DeclaredDatabases = ()
     """Databases besides that of `bootstrap`, which may have an entry, too."""
+    tenants: Tenants | None = Field(default=None, exclude_if=lambda value: value is None)
     compute: Compute = Compute()
     pooler: Pooler | None = None
     safekeepers: Safekeepers = Safekeepers()

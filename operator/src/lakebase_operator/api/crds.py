@@ -17,6 +17,7 @@ from pydantic_core import core_schema
 
 from lakebase_operator.api.branch import FIXED, Branch
 from lakebase_operator.api.cluster import CHANGES, LakebaseCluster
+from lakebase_operator.api.database import NAME_LENGTH_MAX, RESERVED, RESERVED_NAMES, RESERVED_PREFIXES, Database
 from lakebase_operator.api.docstrings import field_docstrings
 from lakebase_operator.api.members import Compute, PageServerShard, Safekeeper
 from lakebase_operator.api.quantities import format_duration, format_size
@@ -39,7 +40,7 @@ _SCALE: Schema = {
 _DROPPED = {"title", "$defs", "discriminator"}
 
 _CONDITIONS: Schema = {
-    "description": "The health of the lakebase, for `kubectl wait`.",
+    "description": "The health of the resource, for `kubectl wait`.",
     "type": "array",
     "x-kubernetes-list-type": "map",
     "x-kubernetes-list-map-keys": ["type"],
@@ -78,7 +79,7 @@ class Kind:
 
     @property
     def is_declared(self) -> bool:
-        """Whether users write this kind. It then has conditions, and the `scale` subresource."""
+        """Whether this kind declares computes. It then has conditions, and the `scale` subresource."""
         return self.model in (LakebaseCluster, Branch)
 
 
@@ -119,6 +120,22 @@ _BRANCH_RULES: tuple[Json, ...] = (
     ),
 )
 
+_DATABASE_NAME = "(has(self.spec.name) ? self.spec.name : self.metadata.name)"
+_DATABASE_RULES: tuple[Json, ...] = (
+    {
+        "rule": f"size(self.metadata.name) <= {NAME_LENGTH_MAX}",
+        "message": f"metadata.name: write at most {NAME_LENGTH_MAX} characters",
+    },
+    {
+        "rule": " && ".join(
+            [
+                f"!({_DATABASE_NAME} in {RESERVED_NAMES})",
+                *(f"!{_DATABASE_NAME}.startsWith('{prefix}')" for prefix in RESERVED_PREFIXES),
+            ]
+        ),
+        "message": RESERVED,
+    },
+)
 
 _MEMBER_COLUMNS = (
     _column("State", ".status.state"),
@@ -168,6 +185,18 @@ KINDS = (
             _column("Age", ".metadata.creationTimestamp", "date"),
         ),
         rules=(*_NAME_RULES, *_BRANCH_RULES),
+    ),
+    Kind(
+        Database,
+        "databases",
+        ("lbdb",),
+        (
+            _column("Cluster", ".spec.cluster"),
+            _column("Ready", '.status.conditions[?(@.type=="Ready")].status'),
+            _column("Age", ".metadata.creationTimestamp", "date"),
+            _column("Reason", ".status.summary"),
+        ),
+        rules=_DATABASE_RULES,
     ),
     Kind(
         Safekeeper,
@@ -259,7 +288,7 @@ def _root(kind: Kind) -> Schema:
     models = cast("Mapping[str, Schema]", written.get("$defs", {}))
     fields = cast("Mapping[str, Schema]", written["properties"])
     status = _without_constraints(_structural(fields["status"], models))
-    if kind.is_declared:
+    if kind.is_declared or kind.model is Database:
         cast("Schema", status["properties"])["conditions"] = _CONDITIONS
         status["default"] = dict(UNSEEN)
     root: Schema = {

@@ -10,6 +10,7 @@ from pydantic_core import ErrorDetails
 
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.database import Database
 from lakebase_operator.api.manifest_yaml import ManifestLoader
 from lakebase_operator.api.model import ACCEPTED
 from lakebase_operator.naming import API_GROUP
@@ -67,12 +68,14 @@ def parse_cluster(document: object, *, is_checked: bool = False, is_accepted: bo
 
 
 def read_manifests(text: str | bytes, *, storage_url: str | None = None) -> tuple[LakebaseCluster | None, list[Branch]]:
-    """Reads a YAML file with a LakebaseCluster, with Branches, or with both. storage_url: as in `read_cluster`.
+    """Reads a YAML file with a LakebaseCluster, with Branches, or with both. Databases are left to `read_databases`.
+
+    storage_url: as in `read_cluster`.
 
     Raises: ManifestError, the user's fault.
     """
     documents = _documents(text)
-    others = [document for document in documents if not _is_branch(document)]
+    others = [document for document in documents if not _is_branch(document) and not _is_database(document)]
     if len(others) > 1 or not documents:
         raise ManifestError([f"{len(others)} documents: write exactly one LakebaseCluster, or Branches, or both"])
     if others and storage_url is not None:
@@ -112,6 +115,35 @@ def parse_branch(document: object, *, is_checked: bool = False, is_accepted: boo
     if spec.parent in (name, spec.cluster):
         raise ManifestError([f"spec.parent: {spec.parent!r}: name another Branch, or leave it out for the lakebase"])
     return branch
+
+
+def read_databases(text: str | bytes) -> list[Database]:
+    """Reads the Databases of a YAML file, and skips its other documents. Raises: ManifestError, the user's fault."""
+    databases: dict[str, Database] = {}
+    for number, document in enumerate(_documents(text), 1):
+        if not _is_database(document):
+            continue
+        try:
+            database = parse_database(document)
+        except ManifestError as error:
+            raise ManifestError([f"document {number}: {problem}" for problem in error.problems]) from error
+        if databases.setdefault(database.metadata.name, database) is not database:
+            raise ManifestError(
+                [f"document {number}: metadata.name: {database.metadata.name!r} appears twice: keep one"]
+            )
+    return list(databases.values())
+
+
+def parse_database(document: object, *, is_checked: bool = False) -> Database:
+    """Reads a Database from parsed YAML or JSON. is_checked: as in `parse_cluster`. Raises: ManifestError, the user's fault."""
+    try:
+        return Database.model_validate(document, extra="ignore" if is_checked else None)
+    except ValidationError as error:
+        raise ManifestError(_problems(error)) from error
+
+
+def _is_database(document: object) -> bool:
+    return isinstance(document, dict) and cast("dict[object, object]", document).get("kind") == "Database"
 
 
 def _documents(text: str | bytes) -> list[object]:

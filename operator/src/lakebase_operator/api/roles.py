@@ -183,7 +183,7 @@ class EntryRecord(OperatorModel):
     """What became of a declared role or database."""
 
     entry: str
-    """`role NAME` or `database NAME`."""
+    """`role NAME`, `database NAME` or `Database NAMESPACE/NAME`."""
     digest: str = ""
     """Digest of the entry that was applied last. Empty while a change is being applied."""
     attributes_digest: str = ""

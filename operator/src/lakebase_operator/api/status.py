@@ -428,7 +428,7 @@ class Grants(OperatorModel):
     failovers: tuple[FailoverRecord, ...] = ()
     """The last five failovers and switchovers, newest first."""
     entries: tuple[EntryRecord, ...] | None = None
-    """Only with `spec.roles`, `spec.databases` or `spec.pooler`."""
+    """Only with `spec.roles`, `spec.databases`, `spec.pooler` or a `Database`."""
 
     def grants(self) -> dict[str, object]:
         """The fields of this class by name, without those that a status adds."""

@@ -47,7 +47,7 @@ from lakebase_operator.plan.reports import (
     StorageTrouble,
     StoredShardMap,
 )
-from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply
+from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, Tenant
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.roles import StatusReport
 from lakebase_operator.resources.shard_map import ShardAddress
@@ -383,6 +383,8 @@ class Observed:
     """The password of the declared user or of the superuser is not stored where clients read it."""
     password_versions: Mapping[str, str] | None = None
     """The version of each Secret or file that has a password for `roles.py`, by name; None until they are known."""
+    tenants: tuple[Tenant, ...] | None = None
+    """The Databases that the lakebase takes; None while they are unknown, and in a branch."""
     sorted_otherwise: tuple[str, ...] | None = None
     """Databases whose indexes were built with another collation version; None until the present primary has been checked."""
     migrations: ObservedMigrations = field(default_factory=ObservedMigrations)

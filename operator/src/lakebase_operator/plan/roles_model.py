@@ -7,6 +7,12 @@ from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.api.status import Identity
 from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
 
+NAME_TAKEN = "NameTaken"
+LIMIT_REACHED = "LimitReached"
+"""The problem of a Database that is refused begins with one of these reasons, and a colon."""
+_TENANT = "Database "
+_TENANT_LOGINS = "former Databases"
+
 
 @dataclass(frozen=True)
 class PoolerRole:
@@ -31,7 +37,40 @@ class RotatedRole(DeclaredRole):
     """A declared role of which only the password is to be set: what was changed with SQL since its entry was applied stays."""
 
 
-Entry = DeclaredRole | DeclaredDatabase | PoolerRole | LakehouseRole
+@dataclass(frozen=True)
+class Tenant:
+    """The database and the owner of a `Database` resource. A platform sets the first four fields, and the planner the others."""
+
+    namespace: str
+    """Empty on one machine."""
+    resource: str
+    name: str
+    """In PostgreSQL."""
+    version: str = ""
+    """Changes with the password, from which it is not derived. Empty while the password is unknown."""
+    is_declared_name: bool = False
+    """The lakebase's manifest uses the name, so no tenant may be the first to create it."""
+    namespace_max: int = 0
+    connection_limit: int = -1
+    ensure: Ensure = Ensure.PRESENT
+
+    @property
+    def holder(self) -> str:
+        """Names the resource. A later one of the same name finds the data."""
+        return f"{self.namespace}/{self.resource}" if self.namespace else self.resource
+
+
+@dataclass(frozen=True)
+class TenantLogins:
+    """Ends the logins of Databases that were deleted or are no longer allowed."""
+
+    kept: tuple[tuple[str, str], ...]
+    """`Tenant.name` and `Tenant.holder` of those that stay."""
+    name: str = _TENANT_LOGINS
+    ensure: Ensure = Ensure.PRESENT
+
+
+Entry = DeclaredRole | DeclaredDatabase | PoolerRole | LakehouseRole | Tenant | TenantLogins
 
 
 @dataclass(frozen=True)
@@ -55,12 +94,19 @@ class RolesReply:
 
 def label(entry: Entry) -> str:
     """Names an entry in the status and in messages."""
+    if isinstance(entry, Tenant | TenantLogins):
+        return _TENANT + entry.holder if isinstance(entry, Tenant) else entry.name
     return f"{'database' if isinstance(entry, DeclaredDatabase) else 'role'} {entry.name}"
+
+
+def is_tenancy(entry_label: str) -> bool:
+    """Whether the entry comes from Database resources, and not from the lakebase's manifest."""
+    return entry_label.startswith(_TENANT) or entry_label == _TENANT_LOGINS
 
 
 def secret_of(entry: Entry) -> str:
     """The name of the entry's password; empty if it needs none. That of the poolers is no valid name of a Secret."""
-    if entry.ensure is Ensure.ABSENT or isinstance(entry, DeclaredDatabase | LakehouseRole):
+    if entry.ensure is Ensure.ABSENT or isinstance(entry, DeclaredDatabase | LakehouseRole | Tenant | TenantLogins):
         return ""
     if isinstance(entry, PoolerRole):
         return POOLER_ROLE

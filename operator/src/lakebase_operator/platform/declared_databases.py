@@ -10,6 +10,7 @@ from lakebase_operator.api.roles import DeclaredDatabase, DeclaredExtension, Ens
 from lakebase_operator.platform.declared_roles import error_text, refuse_if_administered
 from lakebase_operator.platform.init_sql import Connection
 from lakebase_operator.platform.migration_poll import is_migrated
+from lakebase_operator.platform.tenant_databases import refuse_if_tenant
 
 _DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
 _SCHEMA_OWNER = "SELECT pg_get_userbyid(nspowner) FROM pg_namespace WHERE nspname = %s"
@@ -33,6 +34,8 @@ def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connect
     present = connection.execute(_DATABASE_OWNER, [database.name]).fetchone()
     if present != (database.owner,):
         refuse_if_administered(connection, database.owner)
+    if present == (database.name,) and database.owner != database.name:
+        refuse_if_tenant(connection, database.name)
     if present is None:
         _create(connection, database)
     connection.execute(SQL("ALTER DATABASE {} OWNER TO {}").format(name, Identifier(database.owner)))

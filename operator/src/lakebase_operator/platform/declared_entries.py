@@ -1,12 +1,13 @@
 """Carries out DeclareRoles: reads the passwords, and applies the entries in an order that their dependencies permit.
 
-The statements are in `declared_roles.py` and `declared_databases.py`.
+The statements are in `declared_roles.py`, `declared_databases.py` and `tenant_databases.py`.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import chain
 
 import psycopg
 from psycopg.conninfo import make_conninfo
@@ -19,10 +20,12 @@ from lakebase_operator.plan.roles_model import (
     PoolerRole,
     RolesReply,
     RotatedRole,
+    Tenant,
+    TenantLogins,
     label,
     secret_of,
 )
-from lakebase_operator.platform import declared_databases, declared_roles
+from lakebase_operator.platform import declared_databases, declared_roles, tenant_databases
 from lakebase_operator.platform.bootstrap_database import DeclarationFailed, session
 from lakebase_operator.platform.init_sql import Connection
 from lakebase_operator.platform.scram_verifiers import NoPassword
@@ -37,10 +40,12 @@ _LAKEBASES_MAX = 16
 _THREADS = ThreadPoolExecutor(_LAKEBASES_MAX, thread_name_prefix="roles")
 
 
-async def declare_entries(where: str, entries: Sequence[Entry], read: ReadPassword) -> RolesReply:
+async def declare_entries(
+    where: str, entries: Sequence[Entry], read: ReadPassword, of_tenants: Mapping[str, str] | None = None
+) -> RolesReply:
     """Applies all entries, and answers with the first problem of each.
 
-    where: libpq's connection string of a superuser, without the database.
+    where: libpq's connection string of a superuser, without the database. of_tenants: the passwords of Databases, by `label`.
 
     Raises: DeclarationFailed if the server takes no connection, or is no primary.
     """
@@ -54,15 +59,16 @@ async def declare_entries(where: str, entries: Sequence[Entry], read: ReadPasswo
             # The rest of the entry still applies: `login: false` must not depend on a Secret.
             unread[label(entry)] = str(error)
     where = make_conninfo(where, target_session_attrs="primary")
-    problems = await asyncio.get_running_loop().run_in_executor(_THREADS, _apply, where, entries, passwords)
+    changes = chain(_changes(where, entries, passwords), _tenant_changes(entries, of_tenants or {}))
+    problems = await asyncio.get_running_loop().run_in_executor(_THREADS, _apply, where, changes)
     return RolesReply(problems | unread)
 
 
-def _apply(where: str, entries: Sequence[Entry], passwords: Mapping[str, str | None]) -> dict[str, str]:
+def _apply(where: str, changes: Iterator[tuple[Entry, _Change]]) -> dict[str, str]:
     problems: dict[str, str] = {}
     connection = _connect(where)
     try:
-        for entry, change in _changes(where, entries, passwords):
+        for entry, change in changes:
             try:
                 change(connection)
             except psycopg.Error as error:
@@ -100,6 +106,15 @@ def _changes(
             yield entry, declared_roles.drop_pooler
         elif isinstance(entry, LakehouseRole):
             yield entry, declared_roles.drop_lakehouse
+
+
+def _tenant_changes(entries: Sequence[Entry], passwords: Mapping[str, str]) -> Iterator[tuple[Entry, _Change]]:
+    """These come last, so that the manifest gets a name first."""
+    for entry in entries:
+        if isinstance(entry, TenantLogins):
+            yield entry, partial(tenant_databases.end_other_logins, entry)
+        elif isinstance(entry, Tenant):
+            yield entry, partial(tenant_databases.ensure_tenant, entry, passwords.get(label(entry)))
 
 
 def _connect(where: str) -> Connection:

@@ -12,6 +12,7 @@ from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
 from lakebase_operator.plan.roles_model import LakehouseRole
 from lakebase_operator.platform.init_sql import Connection
 from lakebase_operator.platform.scram_verifiers import set_password
+from lakebase_operator.platform.tenant_databases import refuse_if_tenant
 
 _MEMBERSHIPS = """
 SELECT pg_get_userbyid(roleid), pg_get_userbyid(member), pg_get_userbyid(grantor)
@@ -67,6 +68,7 @@ def ensure_role(role: DeclaredRole, passwords: Mapping[str, str | None], connect
     words = SQL(" ").join(word if is_set else SQL("NO") + word for word, is_set in attributes)
     name = Identifier(role.name)
     with connection.transaction():
+        refuse_if_tenant(connection, role.name)
         if not _exists(connection, role.name):
             connection.execute(SQL("CREATE ROLE {}").format(name))
         privileges = [role.superuser, role.createdb, role.createrole, role.replication, role.bypassrls]
@@ -88,6 +90,7 @@ def ensure_role(role: DeclaredRole, passwords: Mapping[str, str | None], connect
 def rotate(role: DeclaredRole, passwords: Mapping[str, str | None], connection: Connection) -> None:
     """Sets only the role's password. A role that was dropped with SQL is created again, as declared."""
     with connection.transaction():
+        refuse_if_tenant(connection, role.name)
         if not _exists(connection, role.name):
             ensure_role(role, passwords, connection)
             for group in role.in_roles:
@@ -106,6 +109,7 @@ def revoke_undeclared(role: DeclaredRole, connection: Connection) -> None:
 
 def grant(role: DeclaredRole, group: str, connection: Connection) -> None:
     """Makes the role a member of a group."""
+    refuse_if_tenant(connection, role.name)
     if all(row[0] != group for row in connection.execute(_MEMBERSHIPS + "member = own.oid", [role.name])):
         refuse_if_administered(connection, role.name)
     # Since PostgreSQL 16 the role's attribute is only the default for new memberships.

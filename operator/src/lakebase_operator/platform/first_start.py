@@ -12,6 +12,7 @@ from psycopg import sql
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.platform.init_sql import Connection
+from lakebase_operator.platform.tenant_databases import holders_of_roles
 
 _UPGRADED_SLOTS = "pg_stat/lakebase_upgraded_slots"
 
@@ -113,7 +114,8 @@ def write_passwords(connection: Connection, passwords: dict[str, str | None]) ->
 
 def withdraw_logins(connection: Connection, start: FirstStart) -> None:
     """Removes the original's declared passwords, and locks its poolers out. The planner gives back what is declared here."""
-    write_passwords(connection, dict.fromkeys(start.without_password))
+    tenants = holders_of_roles(connection) if start.kind is StartKind.BRANCH else {}
+    write_passwords(connection, dict.fromkeys((*start.without_password, *tenants)))
     if connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [POOLER_ROLE]).fetchone() is not None:
         connection.execute(sql.SQL("ALTER ROLE {} NOLOGIN").format(sql.Identifier(POOLER_ROLE)))
 

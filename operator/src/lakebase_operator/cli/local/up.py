@@ -20,6 +20,7 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.api.stream import STANDBY_PHASE, sealed_text
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
+from lakebase_operator.cli.local.databases import apply_databases, check_databases
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.terminal_line import LINE
 from lakebase_operator.cli.views.progress import APPLYING, STARTING_STORAGE, Progress, cause, start_stage
@@ -127,6 +128,7 @@ def bring_up(
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
         check_lakehouse(directory, wish.manifest.spec)
         check_branches(directory, settings.name, wish.branches)
+        check_databases(settings.name, wish.databases)
         drawn = RolePasswords(directory.secrets).check_missing(wish.manifest.spec)
         if not is_new:
             if not original_is_gone:
@@ -163,8 +165,11 @@ def bring_up(
         print(f"  {line}")
     if other := present_status(directory).reason("OtherMajor"):
         print(f"  {other.message}")
+    # Before the branches, which then have these databases.
+    patience = timeout_seconds if wish.databases and _follows_manifest(present_status(directory)) else None
+    refused = apply_databases(directory, wish.databases, patience)
     apply_branches(directory, wish.branches, timeout_seconds)
-    if failed := _failed_entries(directory):
+    if failed := "; ".join(filter(None, (_failed_entries(directory), *refused))):
         print(
             f"{invocation.program()}: PostgreSQL runs, but a role or a database in the manifest could not be set up: {failed}",
             file=sys.stderr,

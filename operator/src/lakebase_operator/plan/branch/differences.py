@@ -11,6 +11,7 @@ from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch.shard_maps import wanted_count
 from lakebase_operator.plan.core.computes import is_primary, is_replica, is_spare
 from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.roles_model import is_tenancy
 from lakebase_operator.resources.compute import reloadable_settings
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.preloads import LIBRARIES
@@ -38,7 +39,8 @@ def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) 
     if draft.stored.bootstrap.declared:
         found |= _missing(draft)
     # Also during the bootstrap: the status that ends it must not let `up` return before the entries are applied.
-    if not draft.spec.fenced and pending_entries(draft):
+    # Databases do not count: a tenant that keeps changing its password would hold up upgrades and moves.
+    if not draft.spec.fenced and not all(map(is_tenancy, pending_entries(draft))):
         found["roles"] = "declared roles or databases are yet to be applied"
     for grant in draft.stored.computes:
         # A spare reads its files when it takes over.

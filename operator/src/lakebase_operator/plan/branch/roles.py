@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure, EntryRecord
 from lakebase_operator.api.status import Condition, Identity
+from lakebase_operator.plan.branch.tenants import refusal_of, tenant_entries, undecided_labels
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import is_leaving, is_primary
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
@@ -21,6 +22,9 @@ from lakebase_operator.plan.roles_model import (
     PoolerRole,
     RolesReply,
     RotatedRole,
+    Tenant,
+    TenantLogins,
+    is_tenancy,
     label,
     secret_of,
 )
@@ -37,6 +41,7 @@ _DATABASE_PROBLEM_CHARACTERS = 900
 _AUDITED_MAX = 100
 """The status names this many databases with pgaudit. One is enough to keep the library loaded."""
 _POOLER = label(PoolerRole())
+_FORMER_TENANTS = label(TenantLogins(()))
 
 
 def keep_roles(draft: Draft, _log: Log) -> None:
@@ -134,11 +139,14 @@ def has_pooler_role(draft: Draft) -> bool:
 
 
 def _conditions(draft: Draft, _log: Log) -> list[Condition]:
-    """The condition `RolesApplied`; none if nothing is declared."""
-    if not _entries(draft):
+    """The condition `RolesApplied`; none if nothing is declared. A Database has its own condition, until it is deleted."""
+    pending, records = [it for it in pending_entries(draft) if not is_tenancy(it)], _records(draft).values()
+    own = [it for it in records if not is_tenancy(it.entry) or it.entry == _FORMER_TENANTS]
+    failed = [f"{it.entry}: {it.problem}" for it in own if it.problem and it.entry not in pending]
+    if all(is_tenancy(label(it)) for it in _entries(draft)) and not any(
+        it.problem for it in own if is_tenancy(it.entry)
+    ):
         return []
-    pending = pending_entries(draft)
-    failed = [f"{it.entry}: {it.problem}" for it in _records(draft).values() if it.problem and it.entry not in pending]
     reason, texts = ("EntryFailed", failed) if failed else ("EntryPending", pending) if pending else ("Applied", [])
     message = "; ".join(texts[:_NAMED_MAX]) + (f"; and {len(texts) - _NAMED_MAX} more" if texts[_NAMED_MAX:] else "")
     return [Condition(type="RolesApplied", status="False" if texts else "True", reason=reason, message=message)]
@@ -148,7 +156,7 @@ def _entries(draft: Draft) -> tuple[Entry, ...]:
     if draft.observed.host is not None:
         # A branch keeps the roles and databases that it began with.
         return ()
-    declared: tuple[Entry, ...] = (*draft.spec.roles, *draft.spec.databases)
+    declared: tuple[Entry, ...] = (*draft.spec.roles, *draft.spec.databases, *tenant_entries(draft))
     if (lake := draft.spec.lakehouse) is not None:
         written = digest(lake.model_dump_json(exclude_defaults=True))
         declared += (LakehouseRole(Ensure.PRESENT, mirrored_database(draft.spec, lake), written),)
@@ -176,7 +184,10 @@ def _records(draft: Draft) -> dict[str, EntryRecord]:
 
 def _note(draft: Draft, records: Mapping[str, EntryRecord]) -> None:
     """Puts the records of the entries that are still declared into the status."""
-    kept = tuple(records[name] for name in map(label, _entries(draft)) if name in records) or None
+    names = [*map(label, _entries(draft)), *undecided_labels(draft)]
+    # The order of Databases must not depend on which passwords are known: a new operator writes no status.
+    names.sort(key=lambda name: name if is_tenancy(name) else "")
+    kept = tuple(records[name] for name in names if name in records) or None
     if kept != draft.status.entries:
         draft.note(entries=kept)
 
@@ -210,6 +221,8 @@ def _note_outcomes(draft: Draft) -> None:
 
 
 def _is_due(draft: Draft, record: EntryRecord) -> bool:
+    if refusal_of(record):
+        return False
     # A time in the future comes from another operator's clock.
     return abs(draft.observed.now_ms - record.failed_ms) >= RETRY_MS[min(record.failures, len(RETRY_MS)) - 1]
 
@@ -221,6 +234,10 @@ def _digest(identity: Identity | None, entry: Entry) -> str:
             text = entry.ensure
         case LakehouseRole():
             text = f"{entry.ensure} {entry.declaration}"
+        case Tenant():
+            text = f"{entry.name} {entry.is_declared_name} {entry.namespace_max} {entry.connection_limit}"
+        case TenantLogins():
+            text = str(entry.kept)
         case _:
             text = entry.model_dump_json(exclude_defaults=True)
     return digest(identity.branch if identity is not None else "", text)
@@ -233,6 +250,8 @@ def _attributes_digest(identity: Identity, entry: Entry) -> str:
 
 def _password_version(draft: Draft, entry: Entry, record: EntryRecord | None) -> str:
     """The observed version of the entry's password. Until the platform knows it, the password counts as unchanged."""
+    if isinstance(entry, Tenant):
+        return entry.version
     versions, secret = draft.observed.password_versions, secret_of(entry)
     if versions is None:
         return record.password_version if record is not None and secret else ""

@@ -114,7 +114,9 @@ class Applier:
                 return await self._declare(found, cluster, step)
             case DeclareRoles(member, entries=entries):
                 where = self._parts.superuser_at(member)
-                return await declare_entries(where, entries, self._parts.role_secrets.read)
+                return await declare_entries(
+                    where, entries, self._parts.role_secrets.read, self._parts.tenancy.passwords
+                )
             case PointEndpoints(wanted):
                 await point_endpoints(self._writer, cluster, wanted, self._parts.settings.ip_family)
             case RenewAuthority(due_ms, members):

@@ -54,7 +54,7 @@ class StoredLogin:
     @property
     def is_complete(self) -> bool:
         """Whether the Secret has all keys, with the right values."""
-        return _content(self.login).items() <= texts_of(self.secret).items()
+        return secret_keys(self.login).items() <= texts_of(self.secret).items()
 
 
 class Logins:
@@ -82,7 +82,7 @@ class Logins:
             self._objects.put(stored.secret)
             return
         meta = new_metadata(self._owner, stored.name, annotations={naming.ANNOTATION_GENERATED: "true"})
-        data = {name: base64.b64encode(text.encode()).decode() for name, text in _content(stored.login).items()}
+        data = {name: base64.b64encode(text.encode()).decode() for name, text in secret_keys(stored.login).items()}
         if stored.secret is None:
             made = new_object("Secret", meta, data=data)
             self._objects.put(await self._api.create(made))
@@ -138,7 +138,7 @@ class Logins:
                 # The Secret belongs to another controller, and probably holds the login for another database.
                 raise name_taken(secret, self._owner)
             whose = {found[key] for key in ("user", "username") if key in found}
-            is_nothing_else = found.keys() <= _content(login).keys()
+            is_nothing_else = found.keys() <= secret_keys(login).keys()
             if "password" not in found or (whose != {user} if whose else not is_nothing_else):
                 text = f"there is a Secret {name} that is no login of user {user}: remove it, or have it hold `password` only"
                 raise CallRefused(409, NAME_TAKEN, text)
@@ -171,7 +171,7 @@ def _hosts(key: str, text: str) -> list[str]:
     return text.split(",") if text else []
 
 
-def _content(login: Login) -> dict[str, str]:
+def secret_keys(login: Login) -> dict[str, str]:
     """Returns the keys of a Secret. Some values are there under several names, for different tools."""
     return {
         **{key: str(value) for key, value in asdict(login).items()},

@@ -117,6 +117,7 @@ class Observer:
             certificates=self._parts.authority.seen(members, self._parts.branch),
             jobs=self._parts.jobs.seen(),
             password_versions=self._parts.role_secrets.versions(cluster.spec),
+            tenants=self._parts.tenancy.observe(cluster.spec, status),
             lacks_login=not await self._parts.logins.are_whole(cluster.spec),
             endpoints=read_endpoints(self._objects, self._owner, cluster.spec.services, family),
             copy=self._parts.authority.copy,

@@ -17,6 +17,7 @@ from lakebase_operator.platform.kubernetes.login_secrets import Logins
 from lakebase_operator.platform.kubernetes.pod_status import target_of
 from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.tenancy import Tenancy
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.kubernetes.endpoints import leading_to
 from lakebase_operator.resources.kubernetes.meta import Owner
@@ -53,6 +54,7 @@ class Parts:
         self.jobs = Jobs(writer, settings.pods)
         self.logins = Logins(writer)
         self.role_secrets = RoleSecrets(api, owner)
+        self.tenancy = Tenancy(writer, self.authority.credentials)
         self.unborn = set[str]()
         """New computes that have had no pod yet, and so are not lost. The observer removes each once it sees the pod."""
         self.exits = ProcessExits()
@@ -67,7 +69,7 @@ class Parts:
 
     async def close(self) -> None:
         """Cancels the requests in flight, and closes all connections to members."""
-        for part in (self.role_secrets, self.clients, self.newest, self.for_branches):
+        for part in (self.role_secrets, self.tenancy, self.clients, self.newest, self.for_branches):
             await part.close()
 
 

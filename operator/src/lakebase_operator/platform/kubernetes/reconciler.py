@@ -67,6 +67,8 @@ class ClusterReconciler:
         self._rounds = Rounds(self._platform, plan, metrics, self._record, _ROUND_SECONDS, share)
         self._platform.observer.poller.on_knock = self._rounds.wake
         self._platform.observer.poller.branch_knocks.on_knock = family.wake
+        self.tenancy = self._platform.parts.tenancy
+        self.tenancy.on_change = self._rounds.wake
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)
         self._posting: set[asyncio.Task[None]] = set()
 

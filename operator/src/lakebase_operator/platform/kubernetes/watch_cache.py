@@ -3,7 +3,8 @@
 kopf watches the LakebaseClusters, but misses objects deleted between two of its watches, and a pod that seems to exist would
 never be recreated. Here, each new list replaces the cache.
 
-Branches are cached, too, but nothing waits for them: an installation may lack their definition, or the right to read them.
+Branches and Databases are cached, too, but nothing waits for them: an installation may lack their definitions, or the right to
+read them.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ import aiohttp
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed, key_of
 from lakebase_operator.resources.kubernetes.drift import is_as_applied
-from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, owner_key
+from lakebase_operator.resources.kubernetes.meta import BRANCH, DATABASE, Object, owner_key
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -30,7 +31,9 @@ METADATA_KINDS = ("ConfigMap", "Secret", "PodDisruptionBudget", "NetworkPolicy")
 """Only metadata is cached for these kinds: enough to know that an object exists, its hash, and whether it was edited."""
 _SECRETS = "Secret"
 """The API server is asked only for the metadata of Secrets, so keys and passwords never reach the cache."""
-_UNHASHED = ("Pod", "PersistentVolumeClaim", _SECRETS, BRANCH)
+_OF_USERS = {BRANCH: "Branches", DATABASE: "Databases"}
+"""The kinds that users write, with their plurals. They have none of the operator's labels."""
+_UNHASHED = ("Pod", "PersistentVolumeClaim", _SECRETS, *_OF_USERS)
 """Kinds for which edits by other clients are not detected."""
 # A watch that is silent for this long counts as dead: the API server sends a bookmark each minute.
 _SILENCE_SECONDS = 75.0
@@ -67,7 +70,8 @@ class Objects:
             (kind, namespace): asyncio.Event() for kind in (*KINDS, *METADATA_KINDS) for namespace in self._namespaces
         }
         # For each kind and namespace, the resource version up to which the cache is complete.
-        self._synced_version = dict.fromkeys((*self._listed, *((BRANCH, name) for name in self._namespaces)), 0)
+        of_users = ((kind, namespace) for kind in _OF_USERS for namespace in self._namespaces)
+        self._synced_version = dict.fromkeys((*self._listed, *of_users), 0)
         # The kinds and namespaces that were listed, and whose watch has not failed since.
         self._current: set[tuple[str, str]] = set()
 
@@ -85,6 +89,10 @@ class Objects:
     def has_branches(self, namespace: str) -> bool:
         """Returns whether the Branches of a namespace are being watched. If not, the cached ones may be out of date."""
         return any((BRANCH, where) in self._current for where in ("", namespace))
+
+    def has_listed(self, kind: str, namespaces: Iterable[str]) -> bool:
+        """Returns whether a kind was ever listed in those of the namespaces that are watched."""
+        return all(self._synced_version.get((kind, where)) != 0 for where in ("", *namespaces))
 
     def get(self, kind: str, namespace: str, name: str) -> Object | None:
         """Returns an object as it was last seen."""
@@ -110,7 +118,7 @@ class Objects:
     def of(self, kind: str, namespace: str, owner: str) -> list[Object]:
         """Returns all objects of a kind that belong to a lakebase or a branch; owner: its `Owner.key`.
 
-        A Branch belongs to the lakebase that its manifest names.
+        A Branch or a Database belongs to the lakebase that its manifest names, and is found by that lakebase's namespace.
         """
         return list(self._by_lakebase.get((kind, namespace, owner), {}).values())
 
@@ -122,7 +130,7 @@ class Objects:
         """Caches the response to a request, unless the watch has already delivered a newer version or the deletion."""
         kind, namespace, _ = key = key_of(found)
         synced = max(self._synced_version.get((kind, where), 0) for where in ("", namespace))
-        is_watched = kind == BRANCH or labels(found).get(naming.LABEL_MANAGER) == naming.MANAGER
+        is_watched = kind in _OF_USERS or labels(found).get(naming.LABEL_MANAGER) == naming.MANAGER
         if is_watched and version(found) <= synced and key not in self._cache:
             # The object has been deleted since. No further event would come, so it would stay cached for ever.
             return
@@ -175,13 +183,15 @@ class Objects:
             except (ApiFailed, aiohttp.ClientError, ValueError) as error:
                 self._current.discard((kind, namespace))
                 text = str(error) or type(error).__name__
-                if kind != BRANCH or not _is_not_installed(error):
+                if kind not in _OF_USERS or not _is_not_installed(error):
                     # Warn if the first list fails, say for a missing permission: no lakebase is reconciled until it succeeds.
-                    is_first = kind != BRANCH and not self._listed[kind, namespace].is_set()
+                    is_first = kind not in _OF_USERS and not self._listed[kind, namespace].is_set()
                     _log.log(logging.WARNING if is_first else logging.INFO, "watch of %s: %s: restarting", kind, text)
                 elif text != said:
                     _log.warning(
-                        "Branches are not managed until crds/ and the chart of this version are installed: %s", text
+                        "%s are not managed until crds/ and the chart of this version are installed: %s",
+                        _OF_USERS[kind],
+                        text,
                     )
                 said = text
             await asyncio.sleep(pause)
@@ -207,7 +217,7 @@ class Objects:
         for known in gone:
             self._drop(known)
         self._current.add((kind, namespace))
-        if kind != BRANCH:
+        if kind not in _OF_USERS:
             self._listed[kind, namespace].set()
 
     async def _watch(self, kind: str, namespace: str) -> None:
@@ -232,8 +242,7 @@ class Objects:
 
 
 def _selector(kind: str) -> str:
-    """Users write Branches, so those have none of the operator's labels."""
-    return "" if kind == BRANCH else SELECTOR
+    return "" if kind in _OF_USERS else SELECTOR
 
 
 def _is_not_installed(error: Exception) -> bool:
@@ -242,6 +251,8 @@ def _is_not_installed(error: Exception) -> bool:
 
 def _owner(found: Object) -> Key:
     """Returns the index key: kind, namespace and `Owner.key` (empty if the object's labels name no owner)."""
+    if found["kind"] == DATABASE:
+        return DATABASE, *lakebase_of(found)
     owner = cluster_of(found) if found["kind"] == BRANCH else owner_key(labels(found))
     return str(found["kind"]), str(metadata(found)["namespace"]), owner
 
@@ -249,6 +260,12 @@ def _owner(found: Object) -> Key:
 def cluster_of(branch: Object) -> str:
     """Returns the name of the LakebaseCluster that a Branch names."""
     return str(cast("Object", branch["spec"])["cluster"])
+
+
+def lakebase_of(database: Object) -> tuple[str, str]:
+    """Returns the namespace and the name of the LakebaseCluster that a Database names."""
+    namespace = cast("Object", database["spec"]).get("clusterNamespace") or metadata(database)["namespace"]
+    return str(namespace), cluster_of(database)
 
 
 def metadata(found: Object) -> Object:

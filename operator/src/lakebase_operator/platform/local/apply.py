@@ -83,7 +83,8 @@ class Applier:
             case DeclareDatabase():
                 return await self._declare(cluster, step)
             case DeclareRoles(member, entries=entries):
-                return await declare_entries(self._site.superuser_at(member), entries, self._site.role_passwords.read)
+                where, of_tenants = self._site.superuser_at(member), self._site.databases.passwords
+                return await declare_entries(where, entries, self._site.role_passwords.read, of_tenants)
             case PointEndpoints(endpoints):
                 await asyncio.to_thread(self._point, cluster, endpoints)
             case RenewAuthority() | ResizeMember():

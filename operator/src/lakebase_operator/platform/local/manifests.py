@@ -5,8 +5,9 @@ from pathlib import Path
 
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.database import Database
 from lakebase_operator.api.lakehouse import Lakehouse, LakeStorage
-from lakebase_operator.api.manifest import ManifestError, read_cluster, read_manifests
+from lakebase_operator.api.manifest import ManifestError, read_cluster, read_databases, read_manifests
 from lakebase_operator.api.object_storage import ObjectStorage, check_object_storage
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady, find_engine
@@ -36,6 +37,8 @@ class Wish:
     """The object storage that the user's file names; None without a file, or if the file leaves it out."""
     branches: tuple[Branch, ...] = ()
     """The Branches in the user's file. Branches that it leaves out stay."""
+    databases: tuple[Database, ...] = ()
+    """Likewise."""
 
     def with_lakehouse(self, place: str) -> "Wish":
         """Returns the wish with this directory or URL for its lakehouse. Raises: NotReady."""
@@ -76,32 +79,34 @@ def read_wish(directory: Directory, file: Path | None) -> Wish:
             return Wish(read_manifest(directory), None)
         installed = f"  postgres: {{majorVersion: {find_engine().major}}}\n"
         return Wish(read_cluster(DEFAULT + installed, storage_url=_LEFT_OUT), None)
-    manifest, branches = _read(file)
+    manifest, branches, databases = _read(file)
     if manifest is None:
         if not directory.exists:
             raise NotReady(
-                f"{file} has only Branches, and there is no lakebase in {directory.root}: add its LakebaseCluster to the "
-                "file, or name its --dir"
+                f"{file} has only {'Branches' if branches else 'Databases'}, and there is no lakebase in {directory.root}: "
+                "add its LakebaseCluster to the file, or name its --dir"
             )
-        return Wish(read_manifest(directory), None, tuple(branches))
+        return Wish(read_manifest(directory), None, tuple(branches), tuple(databases))
     imported = manifest.spec.bootstrap.import_
     if imported is not None and imported.source.path is None:
         raise NotReady(f"{file}: spec.bootstrap.import.from: there are no volume claims on this machine: write path")
     url = manifest.spec.object_storage.url
-    return Wish(manifest, None if url == _LEFT_OUT else url, tuple(branches))
+    return Wish(manifest, None if url == _LEFT_OUT else url, tuple(branches), tuple(databases))
 
 
 def read_branches(file: Path) -> list[Branch]:
     """Reads a file that has only Branches. Raises: NotReady."""
-    cluster, branches = _read(file)
-    if cluster is not None:
-        raise NotReady(f"{file} has a LakebaseCluster: give it to `up -f`, which makes its Branches, too")
+    cluster, branches, databases = _read(file)
+    if cluster is not None or databases:
+        kind = "Database" if cluster is None else "LakebaseCluster"
+        raise NotReady(f"{file} has a {kind}: give it to `up -f`, which makes its Branches, too")
     return branches
 
 
-def _read(file: Path) -> tuple[LakebaseCluster | None, list[Branch]]:
+def _read(file: Path) -> tuple[LakebaseCluster | None, list[Branch], list[Database]]:
     try:
-        return read_manifests(file.read_bytes(), storage_url=_LEFT_OUT)
+        text = file.read_bytes()
+        return *read_manifests(text, storage_url=_LEFT_OUT), read_databases(text)
     except OSError as error:
         raise NotReady(f"{file}: {error.strerror}") from error
     except ManifestError as error:

@@ -81,6 +81,7 @@ class Observer:
             certificates=certificates,
             jobs={} if branch else self._jobs.seen(),
             password_versions=None if branch else self._site.role_passwords.versions(cluster.spec),
+            tenants=None if branch else self._site.databases.tenants(),
             lacks_login=self._site.passwords.lacks(cluster.spec),
             endpoints=_endpoints(forwarded),
             waiting_clients=forwarded.waiting,

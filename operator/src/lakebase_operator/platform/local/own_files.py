@@ -77,7 +77,7 @@ def _own_names_below(directory: Directory) -> dict[Path, str]:
         root / "logs": r"(supervisor|operator|forwarder)\.log(\.1)?",
         root / "members": member,
         root / "objects": cluster,
-        root / "secrets": r"(app|superuser)\.json|roles",
+        root / "secrets": r"(app|superuser)\.json|roles|databases",
         root / "store": r"(status|request)\.(json|lock)",
         root / "supervisor": r"wanted|states|supervisor\.lock|(supervisor|operator|branches)\.wake",
         root / "volumes": "|".join([member, r"\..+\.lost", *disks]),

@@ -17,6 +17,7 @@ from lakebase_operator.platform.admin_access import AdminAddress, Credentials
 from lakebase_operator.platform.local.backup_store import STORAGE_VARIABLES, backup_directories
 from lakebase_operator.platform.local.certificates import OPERATOR, Authority
 from lakebase_operator.platform.local.confinement import Confinement
+from lakebase_operator.platform.local.database_files import DatabaseFiles
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory, Settings, owner_of
 from lakebase_operator.platform.local.lakehouse import lake_directory
 from lakebase_operator.platform.local.passwords import Passwords
@@ -53,6 +54,7 @@ class LocalSite:
         self.authority = Authority(directory, settings, issuing)
         self.passwords = Passwords(directory.secrets)
         self.role_passwords = RolePasswords(directory.secrets)
+        self.databases = DatabaseFiles(directory.secrets)
         self._credential_files = [
             directory.authority / name for name in ("ca.pem", f"{OPERATOR}.pem", f"{OPERATOR}.key")
         ]

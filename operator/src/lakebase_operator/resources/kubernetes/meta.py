@@ -12,7 +12,8 @@ Object = dict[str, object]
 """A Kubernetes object."""
 LAKEBASE = "LakebaseCluster"
 BRANCH = "Branch"
-"""The two kinds that own objects."""
+"""The two kinds that own a lakebase's objects."""
+DATABASE = "Database"
 
 
 @dataclass(frozen=True)
@@ -33,6 +34,7 @@ _OWN = f"{naming.API_GROUP}/{naming.API_VERSION}"
 KINDS: Mapping[str, Kind] = {
     "LakebaseCluster": Kind(_OWN, "lakebaseclusters"),
     "Branch": Kind(_OWN, "branches"),
+    "Database": Kind(_OWN, "databases"),
     "Safekeeper": Kind(_OWN, "safekeepers"),
     "PageServerShard": Kind(_OWN, "pageservershards"),
     "Compute": Kind(_OWN, "computes"),

@@ -1,0 +1,70 @@
+"""The Databases on one machine. Each is a file in `secrets/databases`, which stands for both the resource and its Secret."""
+
+import json
+import logging
+from dataclasses import asdict
+from pathlib import Path
+
+from lakebase_operator.api.database import DATABASES_MAX, Database
+from lakebase_operator.plan.roles_model import Tenant, label
+from lakebase_operator.platform.local.files import FileDamaged, read_json, write_durably
+from lakebase_operator.platform.login import Login, draw_password
+from lakebase_operator.platform.scram_verifiers import NoPassword, read_password
+
+_log = logging.getLogger("lakebase.operator")
+
+
+class DatabaseFiles:
+    """The files of one lakebase's Databases. There are no namespaces."""
+
+    def __init__(self, secrets: Path) -> None:
+        self._directory = secrets / "databases"
+        self.passwords: dict[str, str] = {}
+        """The passwords as of the last `tenants`, by `label`."""
+        self._problem = ""
+
+    def file(self, database: Database) -> Path:
+        """Returns the file with a Database's login."""
+        return self._directory / f"{database.metadata.name}.json"
+
+    def declare(self, database: Database, host: str, port: int) -> Tenant:
+        """Writes a Database's file, which keeps its password. Each write has the entry applied again.
+
+        Raises: FileDamaged, NoPassword, OSError.
+        """
+        file = self.file(database)
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        if not file.exists() and len(self._files()) >= DATABASES_MAX:
+            raise FileDamaged(f"a lakebase takes at most {DATABASES_MAX} Databases: remove a file of {self._directory}")
+        password = _read(file)[1] if file.exists() else draw_password()
+        login = Login(host, port, database.name, password, database.name)
+        write_durably(file, json.dumps({**asdict(login), "uri": login.uri}), mode=0o600)
+        return _read(file)[0]
+
+    def tenants(self) -> tuple[Tenant, ...] | None:
+        """Returns `Observed.tenants`: None while a file cannot be read, since its Database must not pass for deleted."""
+        try:
+            found = [_read(file) for file in self._files()[:DATABASES_MAX]]
+        except (OSError, FileDamaged, NoPassword) as error:
+            if str(error) != self._problem:
+                _log.warning("Databases are not applied: %s", error)
+            self._problem = str(error)
+            return None
+        self.passwords, self._problem = {label(tenant): password for tenant, password in found}, ""
+        return tuple(tenant for tenant, _ in found)
+
+    def _files(self) -> list[Path]:
+        return (
+            sorted(it for it in self._directory.iterdir() if it.suffix == ".json") if self._directory.exists() else []
+        )
+
+
+def _read(file: Path) -> tuple[Tenant, str]:
+    # The version comes first: a password that is newer than its version is only applied twice.
+    found = file.stat()
+    content = read_json(file) or {}
+    name, password = content.get("dbname"), content.get("password")
+    if not isinstance(name, str) or not isinstance(password, str):
+        raise FileDamaged(f"{file} needs the texts dbname and password: write them, or remove the file")
+    tenant = Tenant("", file.stem, name, f"{found.st_ino}/{found.st_ctime_ns}")
+    return tenant, read_password(password.encode(errors="replace"), f"password in {file}")

@@ -1,0 +1,118 @@
+"""The statements for the database and the owner of a `Database` resource. All are idempotent, and raise `psycopg.Error`.
+
+The comment on the owner names its resource. A role cannot change its own comment, and the comment goes wherever the data goes:
+into branches, backups and standbys. The database belongs to the resource if that role owns it.
+"""
+
+import psycopg
+from psycopg.sql import SQL, Identifier
+
+from lakebase_operator.plan.roles_model import LIMIT_REACHED, NAME_TAKEN, Tenant, TenantLogins
+from lakebase_operator.platform.init_sql import Connection
+from lakebase_operator.platform.scram_verifiers import set_password
+
+_MARK = "Belongs to lakebase.dev Database "
+_HOLDERS = """
+SELECT rolname, substr(description, length(%(mark)s) + 1) FROM pg_authid a
+JOIN pg_shdescription ON objoid = a.oid AND classoid = 'pg_authid'::regclass WHERE starts_with(description, %(mark)s)
+"""
+_ADMINISTERED = """
+SELECT 1 FROM pg_auth_members JOIN pg_roles AS admin ON admin.oid = member
+WHERE pg_get_userbyid(roleid) = %s AND admin_option AND NOT admin.rolsuper
+"""
+_DATABASE = "SELECT pg_get_userbyid(datdba), datacl IS NULL FROM pg_database WHERE datname = %s"
+_END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = %s"
+# A tenant can lock its own role, with ALTER ROLE in an open transaction. The other tenants wait for that long.
+_SHORT_WAIT = "SET LOCAL lock_timeout = '2s'"
+# PostgreSQL has no privilege that denies, and revoking CONNECT from PUBLIC everywhere would lock out the lakebase's own users and
+# miss later databases. But a session ends at its start if a library in this setting is missing, and only a superuser can change
+# or override the setting. The error quotes the library's name.
+_CONFINE = "ALTER ROLE {0} SET session_preload_libraries = 'this role may connect only to its own database'"
+# Not an empty list, which pg_dump writes as invalid SQL. Every PostgreSQL has plpgsql.
+_LET_IN = "ALTER ROLE {0} IN DATABASE {0} SET session_preload_libraries = 'plpgsql'"
+
+
+def ensure_tenant(tenant: Tenant, password: str | None, connection: Connection) -> None:
+    """Creates the owner and the database, or finds those of the same resource, and lets the owner log in."""
+    if password is None:
+        raise psycopg.Error("it was deleted or refused before it was applied")
+    name = Identifier(tenant.name)
+    holders, database = holders_of_roles(connection), connection.execute(_DATABASE, [tenant.name]).fetchone()
+    if holders.get(tenant.name) != tenant.holder:
+        _check_free(connection, tenant, holders, has_database=database is not None)
+        with connection.transaction():
+            statement = SQL("CREATE ROLE {0}; COMMENT ON ROLE {0} IS {1}")
+            connection.execute(statement.format(name, _MARK + tenant.holder))
+    elif connection.execute(_ADMINISTERED, [tenant.name]).fetchone():
+        # A user with CREATEROLE may have made the role with that comment, to get at the tenant's data.
+        raise psycopg.Error(f'{NAME_TAKEN}: another user has ADMIN on the role "{tenant.name}"')
+    elif database is not None and database[0] != tenant.name:
+        raise psycopg.Error(f'{NAME_TAKEN}: the database "{tenant.name}" has another owner')
+    if database is None:
+        # A new database is open to PUBLIC, and CREATE DATABASE cannot be part of a transaction.
+        connection.execute(SQL("CREATE DATABASE {0} OWNER {0} ALLOW_CONNECTIONS false").format(name))
+    with connection.transaction():
+        connection.execute(_SHORT_WAIT)
+        if database is None or database[1]:
+            statement = SQL("REVOKE ALL ON DATABASE {0} FROM PUBLIC; ALTER DATABASE {0} ALLOW_CONNECTIONS true")
+            connection.execute(statement.format(name))
+        connection.execute(SQL(f"{_CONFINE}; {_LET_IN}").format(name))
+        connection.execute(SQL("ALTER ROLE {} LOGIN CONNECTION LIMIT {}").format(name, tenant.connection_limit))
+        set_password(connection, tenant.name, password)
+
+
+def end_other_logins(logins: TenantLogins, connection: Connection) -> None:
+    """Takes login, password and sessions from each tenant's role that is not listed. Tries all before it raises."""
+    failed: list[str] = []
+    active = """
+        SELECT rolname FROM pg_authid
+        WHERE rolcanlogin OR rolpassword IS NOT NULL OR oid IN (SELECT usesysid FROM pg_stat_activity)
+    """
+    names = {name for (name,) in connection.execute(active)}
+    for name, holder in holders_of_roles(connection).items():
+        if name not in names or (name, holder) in logins.kept:
+            continue
+        try:
+            # The sessions end first, too, because one of them may hold a lock on the role.
+            connection.execute(_END_SESSIONS, [name])
+            with connection.transaction():
+                connection.execute(_SHORT_WAIT)
+                connection.execute(SQL("ALTER ROLE {} NOLOGIN PASSWORD NULL").format(Identifier(name)))
+            connection.execute(_END_SESSIONS, [name])
+        except psycopg.Error as error:
+            if connection.broken:
+                raise
+            failed.append(f"{name} can still log in: {error.diag.message_primary}")
+    if failed:
+        raise psycopg.Error("; ".join(failed))
+
+
+def holders_of_roles(connection: Connection) -> dict[str, str]:
+    """Returns `Tenant.holder` for each role that was made for a Database, by the role's name."""
+    return {str(name): str(holder) for name, holder in connection.execute(_HOLDERS, {"mark": _MARK})}
+
+
+def refuse_if_tenant(connection: Connection, role: str) -> None:
+    """Keeps an entry of the manifest from giving privileges to a tenant, or taking its database, because the names are equal."""
+    if holder := holders_of_roles(connection).get(role):
+        raise psycopg.Error(f"it belongs to the Database {holder}: write another name")
+
+
+def _check_free(connection: Connection, tenant: Tenant, holders: dict[str, str], *, has_database: bool) -> None:
+    """Raises unless a new role and database may be made. A message names no resource of another namespace."""
+    neighbours = {name: it for name, it in holders.items() if it.rpartition("/")[0] == tenant.namespace}
+    if tenant.name in neighbours:
+        raise psycopg.Error(
+            f'{NAME_TAKEN}: "{tenant.name}" belongs to the Database {neighbours[tenant.name]}, even if that was deleted: '
+            "use its metadata.name, or write another spec.name"
+        )
+    has_role = connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [tenant.name]).fetchone()
+    if has_role or has_database or tenant.is_declared_name:
+        raise psycopg.Error(
+            f'{NAME_TAKEN}: the lakebase has a role or a database "{tenant.name}" already: write another spec.name'
+        )
+    if len(neighbours) >= tenant.namespace_max:
+        raise psycopg.Error(
+            f"{LIMIT_REACHED}: the lakebase's spec.tenants.databasesPerNamespace allows only {tenant.namespace_max} "
+            "databases, and those of deleted Databases count until they are dropped"
+        )
