@@ -25,7 +25,6 @@ from lakebase_testing.waiting import hold, wait_for
 
 pytestmark = pytest.mark.soak
 
-PROMOTION = "A promoted standby has every commit up to the reported moment, and its source fences itself"
 MOVES = 10
 
 
@@ -135,7 +134,7 @@ def two_regions(
             yield regions
 
 
-@pytest.mark.promise(PROMOTION)
+@pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
 @pytest.mark.timeout(1800)
 def test_ten_moves_there_and_back_under_load_lose_no_commit(tmp_path: Path) -> None:
     """Each lakebase but the first is made of the one before, and both buckets are used again and again."""
@@ -146,7 +145,7 @@ def test_ten_moves_there_and_back_under_load_lose_no_commit(tmp_path: Path) -> N
         amcheck(regions.source)
 
 
-@pytest.mark.promise(PROMOTION)
+@pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
 @pytest.mark.timeout(1800)
 def test_promotion_works_after_a_failover_a_split_a_sleep_a_restore_and_an_upgrade(tmp_path: Path) -> None:
     """The standby waits meanwhile. A restore and an upgrade bring a backup, which would hide what came before them, so each
