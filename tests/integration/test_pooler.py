@@ -114,6 +114,28 @@ def test_reads_follow_the_replicas(lakebase: LocalLakebase) -> None:
         wait_reads(lakebase, *scale(1))
 
 
+@pytest.mark.soak
+@pytest.mark.promise("Readers behind the pooler use a new replica, and get no error when one goes")
+def test_reads_go_on_through_a_restore_and_a_sleep() -> None:
+    """Both take all replicas away. The primary answers until the next one has caught up."""
+    with pooled_lakebase() as lakebase:
+        lakebase.declare(pooler={"readOnly": True})
+        dsn = lakebase.dsn(read_only=True, pooler=True)
+        with psycopg.connect(dsn, autocommit=True) as idle:
+            with reading(dsn):
+                with lakebase.connect() as writer:
+                    [(before,)] = writer.execute("select pg_current_wal_flush_lsn()::text").fetchall()
+                lakebase.restore(before)
+                status = wait_replica(lakebase)
+                wait_reads(lakebase, *(grant.name for grant in status.computes if grant.name != status.primary))
+            lakebase.change_compute(sleepAfter="5s")
+            lakebase.up()
+            lakebase.wait_asleep()
+
+            assert idle.execute("select count(*) from pgbench_branches").fetchone() == (1,)
+            wait_for("reads on a replica", lambda: idle.execute("select pg_is_in_recovery()").fetchone() == (True,))
+
+
 @pytest.mark.promise("Clients of the pooler get no error from a switchover")
 @pytest.mark.parametrize("count", [1, pytest.param(20, marks=pytest.mark.soak)])
 def test_switchovers_cost_no_error(lakebase: LocalLakebase, count: int) -> None:

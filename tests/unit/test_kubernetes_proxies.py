@@ -17,7 +17,7 @@ from lakebase_operator.resources.kubernetes.network_policy import proxy_policy
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.pooler_config import pooler
-from lakebase_operator.resources.site import PROXY_ROLES
+from lakebase_operator.resources.site import PROXY_ROLES, Role
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.examples import example_manifest
 from lakebase_testing.golden import check_golden
@@ -46,6 +46,17 @@ def test_objects_match_the_golden_file() -> None:
     own += [proxy_policy(OWNER, role) for role in PROXY_ROLES]
     shown = [{"kind": each["kind"], "name": metadata_of(each)["name"], "spec": each.get("spec")} for each in own]
     check_golden(Path(__file__).parent / "resources" / "golden" / "kubernetes-proxies.yaml", shown)
+
+
+def test_port_for_reads_is_open_to_clients_and_to_the_other_poolers() -> None:
+    """A pooler passes a cancel request on through the other's own Service."""
+    made = objects_of(parse_cluster(demo(pooler={"readOnly": True})), "shop", Defaults("engine"))
+    policy = proxy_policy(OWNER, Role.POOLER, has_read_pooler=True)
+
+    services = [it for it in made if it["kind"] == "Service" and "'port': 5433" in str(it["spec"])]
+
+    assert sorted(str(metadata_of(it)["name"]) for it in services) == ["demo-pooler", POOLER, "demo-pooler-1"]
+    assert "'port': 5433" in str(policy["spec"])
 
 
 @pytest.mark.parametrize(

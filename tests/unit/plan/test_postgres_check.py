@@ -94,7 +94,7 @@ def test_trial_ends_with_a_switchover_and_one_compute() -> None:
     assert ("demo-0" in started(stopped), stopped.status.failover, len(stopped.status.computes)) == (False, None, 2)
     assert passed.status.failover is not None
     assert passed.status.failover.target == "demo-1"
-    assert len(after.status.computes) == 1
+    assert after.status.draining == ("demo-1",)
 
 
 def with_silent_trial(machine: str, problem: str, silent_ms: int) -> Observed:

@@ -300,7 +300,7 @@ def test_replicas_are_added_and_removed() -> None:
     world = scaled(ready(), 3)
     assert sorted(world.agents) == ["demo-0", "demo-1", "demo-2", "demo-3"]
 
-    scaled(world, 0)
+    scaled(world, 0).converge()
 
     assert sorted(world.agents) == ["demo-0"]
     assert (status_of(world).primary, status_of(world).term) == ("demo-0", 1)
@@ -313,7 +313,8 @@ def test_a_replica_that_answers_queries_stays_before_one_that_does_not_yet(state
     """
     decided = plan(cluster(compute={"replicas": 1}), with_compute(look(ready()), "demo-1", state=state))
 
-    assert [event.message for event in decided.events] == [f"{leaving} is one more than declared"]
+    staying = {grant.name for grant in decided.status.computes} - set(decided.status.draining)
+    assert staying == {"demo-0", "demo-1", "demo-2"} - {leaving}
 
 
 def test_members_that_nobody_granted_are_removed() -> None:

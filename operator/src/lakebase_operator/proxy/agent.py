@@ -145,7 +145,8 @@ class Agent:
 
     def _restore_route(self) -> None:
         try:
-            if self._route_file.exists():
+            # A pooler on one machine gets routes only while it has a port for reads, and must not report an old one.
+            if self._has_proxy and self._route_file.exists():
                 self.set_route(_ROUTE.validate_json(self._route_file.read_bytes()))
         except ValueError:
             _log.warning("%s is damaged: waiting for a route from the operator", self._route_file)
