@@ -12,6 +12,7 @@ from control_plane.acceptor import START_LSN
 from control_plane.agent import Agent
 from control_plane.loop import STORE, Operator
 from control_plane.safekeeper import Safekeeper
+from control_plane.sizes import AUTOSCALE
 from control_plane.world import HOUR_MS, World
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn
@@ -19,6 +20,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch.lost_page_servers import QUICK_ENDS_MAX
 from lakebase_operator.plan.core.quorum import is_majority
 from lakebase_operator.plan.model import JobState, RequestKind
+from lakebase_operator.plan.operations.sizes.step_types import Size
 
 Item = TypeVar("Item")
 
@@ -224,9 +226,18 @@ def _sleepy(world: World) -> dict[str, str | int]:
     return DEEPLY_SLEEPY if world.cluster.spec.compute.storage_sleep_after else SLEEPY
 
 
+def _scaled(world: World) -> dict[str, object]:
+    return {"autoscale": AUTOSCALE} if world.cluster.spec.compute.autoscale else {}
+
+
+def _load(world: World, first: int, second: int) -> None:
+    """The primaries get another load: none, some, or more than `autoscale.max`."""
+    world.sizes.used = Size((0, 400, 1500, 9000)[first % 4], (0, 3 << 30, 40 << 30)[second % 3])
+
+
 def _declare(world: World, first: int, second: int) -> None:
     """The user changes counts and settings."""
-    counts = {"replicas": first % 4, "spares": (first >> 2) % 3 if world.has_spares else 0}
+    counts = {"replicas": first % 4, "spares": (first >> 2) % 3 if world.has_spares else 0, **_scaled(world)}
     world.declare(
         safekeepers={"count": 5 if first % 3 == 0 else 3},
         compute={**(_sleepy(world) if world.cluster.spec.compute.sleep_after else {}), **counts},
@@ -237,8 +248,9 @@ def _declare(world: World, first: int, second: int) -> None:
 def _declare_features(world: World, first: int, second: int) -> None:
     """The user switches sleep, poolers and backups on or off."""
     compute = world.cluster.spec.compute
+    kept = {"replicas": compute.replicas, "spares": compute.spares, **_scaled(world)}
     world.declare(
-        compute={**(_sleepy(world) if first % 4 else {}), "replicas": compute.replicas, "spares": compute.spares},
+        compute={**(_sleepy(world) if first % 4 else {}), **kept},
         pooler={"instances": second % 3} if second % 3 else None,
         backup=BACKUP if second % 4 else None,
     )
@@ -305,6 +317,12 @@ def _cordon(world: World, first: int, second: int) -> None:
             agent.is_cordoned = True
         elif agent is chosen:
             agent.is_cordoned = not agent.is_cordoned
+
+
+def _fill_node(world: World, first: int, second: int) -> None:
+    """The node of the primary or of any compute becomes full, or has room again."""
+    if agent := world.agents.get(world.status.primary) if second % 2 else _agent(world, first):
+        world.sizes.full ^= {agent.name}
 
 
 def _cut_agent(world: World, first: int, second: int) -> None:
@@ -441,6 +459,7 @@ ACTS: Mapping[str, Callable[[World, int, int], None]] = {
     "back up": _back_up,
     "migrate": _migrate,
     "client": _client,
+    "load": _load,
     "declare": _declare,
     "declare features": _declare_features,
     "reshard": _reshard,
@@ -451,6 +470,7 @@ ACTS: Mapping[str, Callable[[World, int, int], None]] = {
     "leave": _leave,
     "lose machine": _lose_machine,
     "cordon": _cordon,
+    "fill node": _fill_node,
     "cut agent": _cut_agent,
     "break successor": _break_successor,
     "lose page servers": _lose_page_servers,

@@ -4,6 +4,7 @@ from control_plane.acceptor import Refused
 from control_plane.jobs import Jobs
 from control_plane.loop import Call, Loop
 from control_plane.rules import Rules
+from control_plane.sizes import Sizes
 from control_plane.violation import Violation
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.roles import DeclaredDatabase
@@ -40,6 +41,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores, SetMain
+from lakebase_operator.plan.operations.sizes.step_types import SetRequests
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, label
 from lakebase_operator.resources.site import Role
@@ -50,9 +52,10 @@ Answer = FenceReply | DemoteReply | FoundMoment | BranchList | SavedRestores | D
 class Steps:
     """Carries out all steps but the writes of a status, and has the rules judge them."""
 
-    def __init__(self, rules: Rules, jobs: Jobs) -> None:
+    def __init__(self, rules: Rules, jobs: Jobs, sizes: Sizes) -> None:
         """Acts on the members that `rules` looks at."""
         self.rules, self.members, self.storage, self.jobs = rules, rules.members, rules.storage, jobs
+        self._sizes = sizes
         self._with_statements: set[str] = set()
 
     def carry_out(self, call: Call, now: int) -> Answer:
@@ -63,6 +66,8 @@ class Steps:
                 if manifest.role is Role.PAGE_SERVER:
                     self.rules.judge_page_server(manifest)
                 self.members.ensure(loop.name, step, now)
+            case SetRequests():
+                self._sizes.set_requests(step)
             case StopMember(name):
                 self.members.stop(name)
             case RemoveMember(name):

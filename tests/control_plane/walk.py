@@ -9,6 +9,7 @@ from random import Random
 
 from control_plane.acts import ACTS, BACKUP, DEEPLY_SLEEPY, SLEEPY
 from control_plane.clusters import demo
+from control_plane.sizes import AUTOSCALE
 from control_plane.violation import Violation
 from control_plane.world import Planner, World
 from lakebase_operator.plan.client_model import Sessions
@@ -68,6 +69,7 @@ _BRANCHING = {
     "break successor": 2,
     "safekeeper fault": 5,
 }
+_SIZING = {"load": 14, "fill node": 5}
 _CLIENTS = {"quiet": 30, "client": 6, "proxy fault": 4, "declare features": 3}
 
 FAILOVERS = Mix({}, {**_ROUNDS, **_FAULTS, "time": 20, "part of a round": 24, "deliver": 24})
@@ -79,7 +81,9 @@ EVERYTHING = Mix(
     {**SLEEP.spec, "backup": BACKUP},
     {**_ROUNDS, "quiet": 6, "night": 6, "declare branch": 3, "whole restore": 5},
     {
-        **dict.fromkeys((it for it in ACTS if it not in ("upgrade", "rehearse", "migrate", "store outage")), 1),
+        **dict.fromkeys(
+            (it for it in ACTS if it not in ("upgrade", "rehearse", "migrate", "store outage", *_SIZING)), 1
+        ),
         "restore": 3,
         "reshard": 3,
         "back up": 3,
@@ -91,6 +95,11 @@ STORAGE_SLEEP = Mix(
     {**EVERYTHING.spec, "compute": DEEPLY_SLEEPY},
     {**EVERYTHING.always, "night": 16},
     {**EVERYTHING.sometimes, "reset status": 3, "page server fault": 3},
+)
+SIZES = Mix(
+    {**EVERYTHING.spec, "compute": {**SLEEPY, "autoscale": AUTOSCALE}},
+    {**EVERYTHING.always, **_SIZING, "night": 2, "client": 6},
+    {**EVERYTHING.sometimes, "upgrade": 1, "long time": 3},
 )
 SPARES = Mix({"compute": {"replicas": 1, "spares": 1}}, {**_BUSY, "declare": 3, "change primary": 6})
 UPGRADES = Mix(
@@ -113,6 +122,7 @@ MIXES = {
     "branches": BRANCHES,
     "everything": EVERYTHING,
     "spares": SPARES,
+    "sizes": SIZES,
 }
 
 
@@ -154,6 +164,8 @@ def run(world: World, acts: Sequence[Act], heal: Callable[[World], None] = World
     if world.members.held:
         return
     world.converge()
+    if world.cluster.spec.compute.autoscale and not world.site.local_proxy:
+        world.until("sized", lambda: not any(next(world.sizes.differences(it), "") for it in world.loops))
     if world.cluster.spec.compute.sleep_after:
         for loop in world.loops:
             loop.sessions = ()

@@ -21,6 +21,7 @@ from control_plane.members import Members
 from control_plane.page_service import ShardMaps
 from control_plane.rules import Rules
 from control_plane.site import SimulatedSite
+from control_plane.sizes import Sizes
 from control_plane.steps import Steps
 from control_plane.storage import Storage
 from control_plane.violation import Violation
@@ -51,6 +52,7 @@ from lakebase_operator.plan.model import (
     Stored,
     WriteStatus,
 )
+from lakebase_operator.plan.operations.sizes.rule import size_of
 from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeReport, LastReport, MigrationReport, SafekeeperReport
@@ -89,7 +91,8 @@ class World:
         self.request: Request | None = None
         self.calls: list[Call] = []
         self.rules = Rules(members, self.host, self.branches)
-        self.steps = Steps(self.rules, self.jobs)
+        self.sizes = Sizes(members)
+        self.steps = Steps(self.rules, self.jobs, self.sizes)
         self._convergence = Convergence(self.rules, self.jobs, self.site)
         self.events: list[Event] = []
         """The events of all plans."""
@@ -273,6 +276,7 @@ class World:
             fresh_ids=tuple(self.id() for _ in range(32)),
             now_ms=now,
         )
+        operator.observed = self.sizes.added_to(operator.observed, operator, self.cluster.spec.compute.autoscale)
         operator.outcomes, operator.has_read, operator.grants_seen = [], False, len(self.rules.writers.granted)
 
     def decide(self, operator: Operator) -> Plan | None:
@@ -343,6 +347,7 @@ class World:
             "pause": status.pause,
             "backup": status.backup and status.backup.backups.running,
             "reshard": status.resharding,
+            "resize": len({size_of(it.compute_size) for it in self.host.history[-2:] if it.compute_size}) > 1,
             "failover": status.failover and not status.is_waking,
             "new safekeepers": status.membership and status.membership.new_members,
         }
@@ -445,6 +450,7 @@ class World:
         """Ends all faults. Sent calls are lost, and the lakebase is neither fenced nor paused."""
         self._change_spec(fenced=False, paused=False)
         self.storage.is_away = False
+        self.sizes.full.clear()
         for faults in (self.calls, self.members.links_cut, self.members.broken, self.members.forgotten):
             faults.clear()
         for operator in (operator for loop in self.loops for operator in loop.operators):

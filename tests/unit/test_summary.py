@@ -157,6 +157,7 @@ def test_every_documented_reason_has_words() -> None:
     leads = re.findall(r"^- ((?:`\w+`(?:, )?)+)", reference, re.MULTILINE)
     healthy = {"PrimaryServes", "OnDemand", "AllMembers", "Majority", "AllShardsServe", "Answers", "TablesCurrent"}
     healthy |= {"SurvivesZone", "SurvivesNode", "NotDemanded", "CheckPassed", "MigrationUnderWay", "StreamCurrent"}
+    healthy |= {"FollowsLoad", "NotEnforced"}
     reasons = set(re.findall(r"\w+", " ".join(leads)))
 
     assert len(reasons) > 50

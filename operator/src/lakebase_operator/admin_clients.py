@@ -26,6 +26,7 @@ from lakebase_operator.plan.client_model import ActivityReport, RecentUse, Sessi
 from lakebase_operator.plan.model import CreateLog, DemoteReply, FenceReply, ShardAddress
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap
 from lakebase_operator.plan.operations.restore.step_types import SetMain
+from lakebase_operator.plan.operations.sizes.step_types import Usage
 from lakebase_operator.plan.reports import (
     CallProblem,
     ComputeReport,
@@ -282,6 +283,12 @@ class ComputeAgent(AdminClient):
     async def activity(self) -> ActivityReport:
         """`GET /v1/activity`. Raises: CallFailed."""
         return _activity_report(await self._call("GET", "/v1/activity", replies.Activity, seconds=_SLOW_CALL_SECONDS))
+
+    async def usage(self, window_ms: int, reserved_bytes: int | None) -> Usage:
+        """`POST /v1/usage`. reserved_bytes: None for a compute without a container. Raises: CallFailed."""
+        body = {"window_ms": window_ms, "reserved_bytes": reserved_bytes}
+        reply = await self._call("POST", "/v1/usage", replies.Usage, body)
+        return Usage(reply.cpu_us, reply.cpu_wait_us or 0, reply.unreclaimable_bytes, reply.working_set_bytes or 0)
 
     async def grant(self, term: int, writer: str, predecessor_ended: bool) -> None:
         """`POST /v1/grant`. Raises: CallFailed."""

@@ -22,6 +22,7 @@ from control_plane.walk import (
     FAILOVERS,
     MIXES,
     RESHARDING,
+    SIZES,
     SLEEP,
     SPARES,
     STORAGE_SLEEP,
@@ -81,7 +82,7 @@ def walks(mix: Mix, count: int) -> Iterator[World]:
 
 
 @pytest.mark.promise("No order of faults makes the operator lose a commit, or keeps it from healing the lakebase")
-@pytest.mark.parametrize("name", ["failovers", "resharding", "sleep", "branches", "spares", "everything"])
+@pytest.mark.parametrize("name", ["failovers", "resharding", "sleep", "branches", "spares", "sizes", "everything"])
 def test_one_walk_breaks_no_rule(name: str) -> None:
     """The short form of the tests below, with a seed that they do not take."""
     assert walk(MIXES[name], FIRST_SEED + WALKS).acknowledged
@@ -145,6 +146,14 @@ def test_no_walk_with_branches_and_restores_breaks_a_rule() -> None:
     events = {event.reason for world in walks(BRANCHES, WALKS // 2) for event in world.events}
     if WALKS >= 20:
         assert {"BranchMade", "BranchDeleted", "RestoreFinished", "UndoFinished", "MembershipChanged"} <= events
+
+
+@pytest.mark.long
+def test_sizes_follow_the_load_beside_everything_else() -> None:
+    """Loads and full nodes come and go among all operations and faults. Each walk ends with one size on all computes."""
+    overlaps = {overlap for world in walks(SIZES, WALKS // 5) for overlap in world.overlaps if "resize" in overlap}
+    if WALKS >= 100:
+        assert {"restore", "branch", "backup", "failover"} <= {name for overlap in overlaps for name in overlap}
 
 
 @pytest.mark.long

@@ -1,12 +1,13 @@
 """Branch: a database of its own that begins as a lakebase was at some moment, and shares its storage."""
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from lakebase_operator.api.bootstrap import UUID_PATTERN
 from lakebase_operator.api.cluster import PERIOD_MS_MAX, SHARDS_MAX, ClusterSpec, HostedBranch, PageServers, Retention
 from lakebase_operator.api.compute import REPLICAS_MAX, SpareCount
+from lakebase_operator.api.compute_size import ComputeAutoscale
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.majors import Major
 from lakebase_operator.api.meta import ClusterMetadata
@@ -44,6 +45,14 @@ class BranchCompute(Model):
     """Computes that wait for a failover without running PostgreSQL. Not inherited from the lakebase."""
     resources: Resources | None = None
     """Unset: those of the lakebase's computes."""
+    autoscale: ComputeAutoscale | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Unset: the lakebase's ranges, unless the branch has `resources`. A branch follows its own load."""
+
+    @model_validator(mode="after")
+    def _sized_once(self) -> Self:
+        if self.autoscale is not None and self.resources is not None:
+            self.autoscale.check_beside(self.resources)
+        return self
 
 
 class BranchPageServers(Model):
@@ -119,11 +128,13 @@ def hosted(branch: Branch, base: ClusterSpec) -> HostedBranch:
         replaced = {name.lower() for name in layer}
         parameters = {name: value for name, value in parameters.items() if name.lower() not in replaced} | layer
     postgres = {"parameters": parameters, "superuser_access": own.postgres.superuser_access}
+    sizes = {
+        "resources": own.compute.resources or base.compute.resources,
+        "autoscale": own.compute.autoscale or (None if own.compute.resources else base.compute.autoscale),
+    }
     changes = {
         "postgres": base.postgres.model_copy(update=postgres),
-        "compute": base.compute.model_copy(
-            update={**dict(own.compute), "resources": own.compute.resources or base.compute.resources}
-        ),
+        "compute": base.compute.model_copy(update={**dict(own.compute), **sizes}),
         "page_servers": PageServers(
             shards=own.page_servers.shards,
             resources=own.page_servers.resources or base.page_servers.resources,

@@ -9,6 +9,7 @@ from pydantic import (
     model_validator,
 )
 
+from lakebase_operator.api.compute_size import ComputeAutoscale
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.engine_config import COMPUTE_CACHE_BYTES_MIN
 from lakebase_operator.api.model import Model, rules
@@ -55,6 +56,8 @@ class Compute(Model):
     """Resource requests and limits of the container, as in a pod. On Kubernetes, the defaults of `shared_buffers`,
     `effective_cache_size` and `maintenance_work_mem` are derived from the memory.
     """
+    autoscale: ComputeAutoscale | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Lets the requests of CPU, memory or both follow the load. Unset: the size is that of `resources`."""
     cache: Volume = Volume(size=10 << 30)
     """Local disk for recently used pages, at least 16Mi. The whole disk is larger by `walSize`, `temporarySize`, and 512Mi
     for logs and small files.
@@ -94,6 +97,11 @@ class Compute(Model):
         return 1 + self.replicas + self.spares
 
     @property
+    def pod_resources(self) -> Resources:
+        """The resources that a pod starts with."""
+        return self.resources if self.autoscale is None else self.autoscale.applied_to(self.resources)
+
+    @property
     def has_only_spares(self) -> bool:
         """Whether a replaced primary can only come back as a spare."""
         return self.spares > 0 and self.replicas == 0
@@ -102,6 +110,12 @@ class Compute(Model):
     def _computes_sleep_first(self) -> Self:
         if self.storage_sleep_after is not None and self.sleep_after is None:
             raise ValueError(_STORAGE_SLEEP_ADVICE)
+        return self
+
+    @model_validator(mode="after")
+    def _sized_once(self) -> Self:
+        if self.autoscale is not None:
+            self.autoscale.check_beside(self.resources)
         return self
 
     @field_validator("cache")

@@ -25,6 +25,7 @@ from lakebase_operator.api.branch_status import (
     RestoreRecord,
 )
 from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepState
+from lakebase_operator.api.compute_size import ComputeSize
 from lakebase_operator.api.crash_status import Crash
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.migration_status import MigrationStatus
@@ -546,6 +547,8 @@ class ClusterStatus(Grants):
     splits: tuple[Split, ...] = ()
     shards_note: str = ""
     """Why `autoscale` does or does not change the shards, or why `pageServers.shards` is ignored."""
+    compute_size: ComputeSize | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Only with `spec.compute.autoscale`, while the lakebase is awake."""
     last_request: str = ""
     """Identifier of the last request that was accepted or refused."""
     refusal: Refusal | None = None

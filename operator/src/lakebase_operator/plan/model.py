@@ -11,7 +11,8 @@ The planner relies on these rules, which each platform has to keep (`docs/intern
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
   time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire,
-  when backups, verifications and failed roles are due, and the time limits of a pause, falling asleep and moves of safekeepers.
+  when backups, verifications and failed roles are due, and the time limits of a pause, falling asleep, a full node and
+  moves of safekeepers.
 """
 
 from collections.abc import Mapping
@@ -37,6 +38,7 @@ from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
+from lakebase_operator.plan.operations.sizes.step_types import Load, ObservedRequests, SetRequests
 from lakebase_operator.plan.reports import (
     ComputeReport,
     LastReport,
@@ -144,6 +146,8 @@ class ObservedMember:
     """A pooler to which its Service sends no clients yet."""
     resize: ObservedResize | None = None
     """While this is set, `revision` matches no manifest, so an EnsureMember can restart the member instead."""
+    requests: ObservedRequests | None = None
+    """Only for a running pod with `spec.compute.autoscale`."""
 
 
 @dataclass(frozen=True)
@@ -365,6 +369,8 @@ class Observed:
     """By compute, as often as `activity.py` asks for them."""
     loads: Mapping[str, ShardLoad] = field(default_factory=lambda: MappingProxyType({}))
     """By page server; empty without `spec.pageServers.autoscale`."""
+    compute_load: Load = field(default_factory=Load)
+    """Empty without `spec.compute.autoscale`."""
     room: Mapping[Role, tuple[Location, ...]] | None = None
     """For each role of the engine, nodes that admit a new member, though they may be full: all, or at least six in each zone.
     None if the platform has no nodes, or cannot read them.
@@ -600,6 +606,7 @@ Step = (
     WriteStatus
     | EnsureMember
     | ResizeMember
+    | SetRequests
     | StopMember
     | RemoveMember
     | ImportJob

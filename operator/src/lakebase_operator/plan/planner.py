@@ -51,6 +51,8 @@ from lakebase_operator.plan.operations.reshard.status import RESHARD
 from lakebase_operator.plan.operations.restore.kept_states import keep_states
 from lakebase_operator.plan.operations.restore.phases import drive_restore, drop_outdated_restore, has_name_conflict
 from lakebase_operator.plan.operations.restore.status import RESTORE
+from lakebase_operator.plan.operations.sizes.resizes import follow_load, leave_full_node
+from lakebase_operator.plan.operations.sizes.status import SIZES
 from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
 from lakebase_operator.plan.operations.sleep.storage import drive_storage
@@ -72,6 +74,7 @@ REPORTERS = (
     ROLES,
     SPREADING,
     POSTGRES_CHECK,
+    SIZES,
     SLOTS,
     MIGRATIONS,
     LAKEHOUSE,
@@ -134,6 +137,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield keep_fenced, Kind.WITH_STATUS, Work.USE_LOG
     yield drive_failover, Kind.ANY, Work.CONTINUE_FAILOVER
     yield decide_writer, Kind.ANY, Work.BEGIN_FAILOVER
+    yield leave_full_node, Kind.WITH_STATUS, Work.BEGIN_FAILOVER
     yield judge_disks, Kind.MAIN, Work.USE_LOG
     yield reconcile_shards, Kind.ANY, Work.USE_LOG
     yield reconcile_membership, Kind.ANY, Work.USE_LOG
@@ -144,6 +148,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield drive_restore, Kind.WITH_STATUS, None
     yield bootstrap, Kind.ANY, None
     yield keep_roles, Kind.ANY, None
+    yield follow_load, Kind.WITH_STATUS, None
     yield note_slots, Kind.WITH_STATUS, None
     yield note_borrowing, Kind.MAIN, None
     yield roll_out, Kind.ANY, None

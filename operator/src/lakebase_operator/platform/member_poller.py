@@ -29,6 +29,7 @@ from lakebase_operator.platform.poll import Poll
 from lakebase_operator.platform.proxies import KNOCK_WAIT_MS, BranchKnocks, Knocks, proxy_report
 from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.platform.store_check import StoreCheck
+from lakebase_operator.platform.usage_poll import UsagePoll
 from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import PROXY_ROLES, Role, Site
 from lakebase_operator.tasks import Background
@@ -171,8 +172,11 @@ class MemberPoller:
         self.branch_knocks = BranchKnocks(lambda name: clients.proxy(name).waiting_branches(KNOCK_WAIT_MS))
         self._activities = ActivityPoll(lambda name: clients.compute(name).activity())
         self.on_knock: Callable[[], None] = lambda: None
-        """Called when a client begins to wait at a proxy or a pooler of a sleeping lakebase, or object storage is back."""
+        """Called when a client begins to wait at a proxy or a pooler of a sleeping lakebase, object storage is back, or
+        the computes need another size.
+        """
         self._knocks = Knocks(lambda name: proxy_report(clients, name, KNOCK_WAIT_MS), lambda: self.on_knock())
+        self._usage = UsagePoll(clients, lambda: self.on_knock())
         self._endpoint = Poll(probe)
         self._probed_at = 0.0
         # The stored status at the last probe.
@@ -281,6 +285,7 @@ class MemberPoller:
             safekeepers=self._safekeepers.last_report(began_at),
             page_servers=page_servers,
             loads=self._loads,
+            compute_load=self._usage.seen(cluster.spec.compute.autoscale, status, has_resources=site.has_resources),
             computes=computes,
             sorted_otherwise=self._sort_order.seen(status, computes),
             identity_hint=hint,
@@ -320,6 +325,7 @@ class MemberPoller:
             self._endpoint,
             self._sort_order,
             self._store_check,
+            self._usage,
             self._migrations,
         ):
             await poll.close()

@@ -19,6 +19,8 @@ _DEFAULT_BYTES = {"shared_buffers": 128 * _MIB, "effective_cache_size": 4 * _GIB
 
 BUFFERS_SHARE_MAX = 0.6
 """More than the usual quarter: a buffer saves reads from page servers, and its checkpoint costs no page images in WAL."""
+_BUFFERS_SHARE_SCALED = 0.25
+"""Where memory follows the load. Buffers cannot shrink, and an idle compute is to fit into the least size."""
 _FILE_CACHE_SHARE = 0.1
 """Left to the kernel for WAL and pages that are not on the disk yet. The agent reads all WAL from there."""
 _FIXED_BYTES = 192 * _MIB
@@ -36,7 +38,7 @@ _UNCOUNTED = ("temp_buffers", "hash_mem_multiplier", "logical_decoding_work_mem"
 
 def memory_settings(spec: ClusterSpec) -> dict[str, str]:
     """Returns the derived settings that the manifest does not declare; none if the compute's memory is not known here."""
-    resources = spec.compute.resources
+    resources, autoscale = spec.compute.pod_resources, spec.compute.autoscale
     # Buffers cannot be given back, and a node that runs short evicts the pods that use more than they have requested.
     requested = resources.requests.memory or resources.limits.memory
     # An imported postgresql.conf may have these settings, or sessions that need more room.
@@ -47,8 +49,9 @@ def memory_settings(spec: ClusterSpec) -> dict[str, str]:
     sizes = {"effective_cache_size": limit * 0.75}
     if declared.keys().isdisjoint(("shared_buffers", *_UNCOUNTED)):
         maintenance = min(limit / 64, _MAINTENANCE_BYTES_MAX)
+        share = _BUFFERS_SHARE_SCALED if autoscale and autoscale.memory else BUFFERS_SHARE_MAX
         # A checkpoint may write all buffers into the cache at once.
-        buffers = min(requested * BUFFERS_SHARE_MAX, spec.compute.cache.size, _room(limit, maintenance, declared))
+        buffers = min(requested * share, spec.compute.cache.size, _room(limit, maintenance, declared))
         if buffers > _DEFAULT_BYTES["shared_buffers"]:
             sizes |= {"shared_buffers": buffers, "maintenance_work_mem": maintenance}
     return {

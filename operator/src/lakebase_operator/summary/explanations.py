@@ -248,6 +248,19 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Set spec.paused to false.",
         quotes=False,
     ),
+    # ComputesSized
+    "NodeFull": Explanation(
+        "A compute cannot reserve the CPU or memory that the load calls for. It keeps running, but may be slow or be evicted.",
+        "Make room on its node, or use larger nodes.",
+    ),
+    "ResizeRefused": Explanation(
+        "Kubernetes refuses to resize a compute, which keeps running with the size that it has.",
+        "Remove the cause; the operator tries again each minute.",
+    ),
+    "LoadUnknown": Explanation(
+        "The primary does not report its load, so the computes keep their size.",
+        "If you have set spec.postgres.image, build that image from the current engine.",
+    ),
     # PostgresChecked, SlotsValid, MigrationStreams, MajorAsDeclared
     "CheckRunning": Explanation(
         "A new minor release of PostgreSQL is being checked for compatibility with Lakebase.",

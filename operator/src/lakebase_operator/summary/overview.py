@@ -86,6 +86,7 @@ def summarize(situation: Situation) -> Summary:
         *_waiting(situation, found),
         *_addresses(situation),
         *_computes(situation, is_healthy=weight is None),
+        *_size(situation),
         *_survives(situation),
         *_history(situation, moment),
         *_backup(situation),
@@ -189,6 +190,17 @@ def _compute(situation: Situation, name: str, *, is_healthy: bool) -> str:
         if lag_ms is None and member.lag_bytes:
             return f"{role}, {size_text(member.lag_bytes)} of WAL behind"
     return f"{role}, {lag_ms // 1000} s behind" if role == "replica" and lag_ms is not None else role
+
+
+def _size(situation: Situation) -> Iterator[Row]:
+    size = situation.status.compute_size
+    if size is None or situation.status.phase == DOWN:
+        return
+    shown_only = "; not enforced on one machine" if situation.access.up else ""
+    for name, request in (("CPU", size.cpu), ("memory", size.memory)):
+        if request is not None:
+            since = ago(request.since_ms, situation.now_ms)
+            yield Row("size", f"{request.quantity} {name}, set {since}: {request.why}{shown_only}")
 
 
 def _survives(situation: Situation) -> Iterator[Row]:

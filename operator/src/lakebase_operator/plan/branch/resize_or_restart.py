@@ -1,7 +1,7 @@
 """Decides whether a running compute gets other processors and memory in place, or by a restart (`rollout.py`)."""
 
 from lakebase_operator.plan.core.draft import Draft
-from lakebase_operator.plan.model import ResizeMember, ResizeState
+from lakebase_operator.plan.model import ObservedMember, ResizeMember, ResizeState
 from lakebase_operator.resources.member_manifest import Manifest
 
 PENDING_MS_MAX = 30_000
@@ -22,3 +22,9 @@ def resize_in_place(draft: Draft, manifest: Manifest) -> bool:
         draft.do(ResizeMember(member.name, member.instance))
     draft.wait(f"{member.name}: waits for its node to resize it")
     return True
+
+
+def is_being_resized(member: ObservedMember) -> bool:
+    """Whether a node has a moment left to apply the declared resources. Higher requests meanwhile could make it fail."""
+    resize = member.resize
+    return resize is not None and resize.state is ResizeState.PENDING and resize.pending_ms < PENDING_MS_MAX

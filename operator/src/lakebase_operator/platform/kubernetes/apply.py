@@ -29,6 +29,7 @@ from lakebase_operator.plan.model import (
     StopMember,
     WriteStatus,
 )
+from lakebase_operator.plan.operations.sizes.step_types import SetRequests
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import CallRefused, StatusUnreadable, VersionConflict
 from lakebase_operator.platform.bootstrap_database import Declaration, admit, declare
@@ -94,6 +95,8 @@ class Applier:
                 await self._ensure(found, cluster, step)
             case ResizeMember():
                 await resize(self._writer, step, template(cluster.spec, Role.COMPUTE, self._parts.settings.pods))
+            case SetRequests():
+                await self._parts.requests.change(step, template(cluster.spec, Role.COMPUTE, self._parts.settings.pods))
             case StopMember(name):
                 await self._members.stop(name)
                 await self._put_budget(found, cluster)

@@ -185,6 +185,7 @@ class Observer:
             killed_for=process.killed_for if process is not None else "",
             revision=self._revision(pod, role, declared, now) if pod is not None else "",
             resize=resize_of(pod, declared, now) if pod is not None and is_at_work(pod) else None,
+            requests=self._parts.requests.of(pod, declared, now) if role is Role.COMPUTE else None,
             digest="" if has_failed else self._digest(name, role, files, claim, cluster.spec),
             labels=made_for(files, claim),
             disk=disk,

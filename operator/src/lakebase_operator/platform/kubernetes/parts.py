@@ -14,6 +14,7 @@ from lakebase_operator.platform.kubernetes.certificates import Authority
 from lakebase_operator.platform.kubernetes.exits_of_deleted_pods import ProcessExits
 from lakebase_operator.platform.kubernetes.jobs import Jobs
 from lakebase_operator.platform.kubernetes.login_secrets import Logins
+from lakebase_operator.platform.kubernetes.pod_requests import Requests
 from lakebase_operator.platform.kubernetes.pod_status import target_of
 from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
 from lakebase_operator.platform.kubernetes.settings import Settings
@@ -53,6 +54,7 @@ class Parts:
         """Clients that accept only certificates of the newest authority."""
         self.jobs = Jobs(writer, settings.pods)
         self.logins = Logins(writer)
+        self.requests = Requests(writer)
         self.role_secrets = RoleSecrets(api, owner)
         self.tenancy = Tenancy(writer, self.authority.credentials)
         self.unborn = set[str]()

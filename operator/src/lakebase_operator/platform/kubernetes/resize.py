@@ -2,6 +2,7 @@
 
 A pod keeps the template digest that it was created with. From its first resize on, an annotation says which resources that digest
 stands for, and which were asked for last, so the next operator can continue. The planner decides between resize and restart.
+Requests that follow the load (`pod_requests.py`) are no difference from the template.
 """
 
 from collections.abc import Mapping
@@ -47,6 +48,8 @@ class _Note(BaseModel, frozen=True):
     answered_at: AwareDatetime | None = None
     """None until the API server has accepted or refused `asked`."""
     refusal: str = ""
+    is_as_started: bool = False
+    """No other resources were declared since; only requests that follow the load have changed."""
 
 
 def is_as_declared(pod: Object, declared: Template, now: datetime) -> bool:
@@ -65,10 +68,11 @@ def is_as_declared(pod: Object, declared: Template, now: datetime) -> bool:
 def resize_of(pod: Object, declared: Template, now: datetime) -> ObservedResize | None:
     """Returns how far the resize of a compute is; None if it has the declared resources, or differs in more than those."""
     started, note = _started_with(pod, declared), _note(pod)
-    if started is None or (note is None and started == declared.resources):
+    if started is None or ((note is None or note.is_as_started) and started == declared.resources):
         return None
     revision = annotations(pod).get(naming.ANNOTATION_REVISION, "")
     wanted, specified = _declared_size(declared.resources), _size(compute_container(pod))
+    wanted = {key: value for key, value in wanted.items() if key not in _scaled(declared)}
     if note is None or note.answered_at is None or note.asked != declared.resources:
         limit, before = wanted.get(_MEMORY_LIMIT), specified.get(_MEMORY_LIMIT)
         lowers = limit is not None and (before is None or parse_quantity(limit) < parse_quantity(before))
@@ -105,21 +109,33 @@ async def resize(writer: ObjectWriter, step: ResizeMember, declared: Template) -
     # Note first: once the pod's spec has changed, nothing else tells what its digest stands for.
     before = _note(pod) or _Note(started=started, asked=started)
     pod = await _write_note(writer, pod, _Note(started=started, asked=before.asked))
-    resized, refusal = _resized(pod, before, declared.resources), ""
+    resized, refusal = _resized(pod, before, declared), ""
     wanted, specified = _size(compute_container(resized)), _size(compute_container(pod))
     try:
         # A refused change that is taken back needs no request, which an old Kubernetes would refuse again.
         if not (_has(wanted, specified) and _has(specified, wanted)):
             await api.replace(resized, "resize")
     except ApiFailed as error:
-        if error.status == HTTPStatus.NOT_FOUND:
-            refusal = "this Kubernetes cannot resize pods: that needs version 1.33"
-        elif error.is_refusal:
-            refusal = str(error)[:_MESSAGE_CHARACTERS] or f"the API server answered {error.status}"
-        else:
+        if not (error.is_refusal or error.status == HTTPStatus.NOT_FOUND):
             raise
+        refusal = refusal_of(error)
     answered = _Note(started=started, asked=declared.resources, answered_at=api.now(), refusal=refusal)
     await _write_note(writer, pod, answered)
+
+
+async def note_start(writer: ObjectWriter, pod: Object, declared: Template) -> Object:
+    """Returns the pod with a note of what its digest stands for, before its requests first change. Raises: ApiFailed."""
+    started = _started_with(pod, declared)
+    if started is None or _note(pod) is not None:
+        return pod
+    return await _write_note(writer, pod, _Note(started=started, asked=started, is_as_started=True))
+
+
+def refusal_of(error: ApiFailed) -> str:
+    """Says why the API server has refused a resize, or does not know the subresource."""
+    if error.status == HTTPStatus.NOT_FOUND:
+        return "this Kubernetes cannot resize pods: that needs version 1.33"
+    return str(error)[:_MESSAGE_CHARACTERS] or f"the API server answered {error.status}"
 
 
 async def _write_note(writer: ObjectWriter, pod: Object, note: _Note) -> Object:
@@ -164,17 +180,31 @@ def _possibly_declared(size: _Size) -> list[Resources]:
     return [Resources(requests=asked, limits=limit) for asked, limit in product(requests, limits)]
 
 
-def _resized(pod: Object, before: _Note, declared: Resources) -> Object:
-    """Returns the pod with the declared quantities in place of those that were declared before."""
+def _resized(pod: Object, before: _Note, declared: Template) -> Object:
+    """Returns the pod with the declared quantities in place of those that were declared before.
+
+    A request that follows the load becomes what the node has granted, so that a growth without room does not hold this change up.
+    """
     container, spec = compute_container(pod), cast("Object", pod["spec"])
     earlier = {*_declared_size(before.started), *_declared_size(before.asked)}
-    size = {**{key: value for key, value in _size(container).items() if key not in earlier}, **_declared_size(declared)}
+    size = {key: value for key, value in _size(container).items() if key not in earlier}
+    size |= _declared_size(declared.resources)
+    granted, least = _size(container_of(pod)), dict(size)
+    for key in granted.keys() & _scaled(declared):
+        size[key] = min(granted[key], size["limits", key[1]], key=parse_quantity)
+    if _has(size, {("requests", name): value for (kind, name), value in size.items() if kind == "limits"}):
+        # With all requests at their limits the pod could change its QoS class.
+        size |= {key: least[key] for key in _scaled(declared)[:1]}
     changed = {kind: {name: value for (of, name), value in size.items() if of == kind} for kind in _KINDS}
     containers = [
         {**each, "resources": changed} if each is container else each
         for each in cast("list[Object]", spec["containers"])
     ]
     return {**pod, "spec": {**spec, "containers": containers}}
+
+
+def _scaled(declared: Template) -> list[tuple[str, str]]:
+    return [("requests", name) for name in declared.scaled]
 
 
 def _declared_size(declared: Resources) -> _Size:

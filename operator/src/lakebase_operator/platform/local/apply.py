@@ -31,6 +31,7 @@ from lakebase_operator.plan.model import (
     StopMember,
     WriteStatus,
 )
+from lakebase_operator.plan.operations.sizes.step_types import SetRequests
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.calls import call, outcome_of
@@ -87,7 +88,7 @@ class Applier:
                 return await declare_entries(where, entries, self._site.role_passwords.read, of_tenants)
             case PointEndpoints(endpoints):
                 await asyncio.to_thread(self._point, cluster, endpoints)
-            case RenewAuthority() | ResizeMember():
+            case RenewAuthority() | ResizeMember() | SetRequests():
                 # Never planned on this platform: a local lakebase keeps its certificate authority, and its members have no size.
                 pass
             case _:

@@ -60,6 +60,8 @@ class Template:
     """The image is the operator's, and not in the digest: an update of the operator must not disconnect clients."""
     catalog_secret: str = ""
     """For the mirror: the Secret with the keys to its catalog."""
+    scaled: tuple[str, ...] = ()
+    """The resources whose requests follow the load once the pod runs. Not in the digest."""
 
     @property
     def digest(self) -> str:
@@ -100,7 +102,8 @@ def compute(spec: ClusterSpec, defaults: Defaults) -> Template:
     """Returns the template of the computes, and of the mirror's replica."""
     declared, image = spec.compute, spec.postgres.image or defaults.engine_image
     disk = {"storageClass": declared.cache.storage_class} if declared.cache.storage_class else {}
-    return Template(image, declared.resources, declared.cache, defaults, spec.overlay.compute, disk)
+    scaled = declared.autoscale.scaled if declared.autoscale else ()
+    return Template(image, declared.pod_resources, declared.cache, defaults, spec.overlay.compute, disk, scaled=scaled)
 
 
 def pooler(spec: ClusterSpec, defaults: Defaults) -> Template:

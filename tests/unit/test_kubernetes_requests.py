@@ -1,0 +1,135 @@
+"""A pod's requests follow the load, which is no difference from its template. The API server is in memory."""
+
+import asyncio
+from copy import deepcopy
+from typing import cast
+
+import pytest
+
+from lakebase_operator.plan.model import ObservedMember, ResizeMember, ResizeState, Result
+from lakebase_operator.plan.operations.sizes.step_types import ObservedRequests, SetRequests, Size
+from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_testing.api_in_memory import ApiInMemory
+from lakebase_testing.operator_scene import LONG_AGO, SHOP, certified, scene
+
+NAME = "demo-1"
+POD = f"{SHOP}/pods/{NAME}"
+LEAST, LARGE, MOST = Size(250, 1 << 30), Size(2000, 8 << 30), Size(4000, 16 << 30)
+
+
+def ranges(most_cpu: object = 4) -> Object:
+    """Returns `spec.compute`."""
+    return {"autoscale": {"cpu": {"min": 0.25, "max": most_cpu}, "memory": {"min": "1Gi", "max": "16Gi"}}}
+
+
+def specified(store: ApiInMemory) -> dict[str, dict[str, str]]:
+    """Returns the resources in the pod's spec."""
+    [container] = cast("dict[str, list[Object]]", store.objects[POD]["spec"])["containers"]
+    return cast("dict[str, dict[str, str]]", container["resources"])
+
+
+def report(store: ApiInMemory, resources: object, pending: str = "") -> None:
+    """Writes the pod's status, as its node does."""
+    container = {"name": "compute", "state": {"running": {"startedAt": LONG_AGO}}, "resources": deepcopy(resources)}
+    conditions = [{"type": "PodResizePending", "status": "True", "reason": pending}] if pending else []
+    status = {"phase": "Running", "containerStatuses": [container], "conditions": conditions}
+    store.write(POD, {"metadata": {}, "status": status})
+
+
+def start(store: ApiInMemory, compute: Object) -> None:
+    """Creates the pod, and lets it run."""
+
+    async def make() -> None:
+        async with scene(store, compute=compute) as found:
+            await found.observed()
+            assert await found.carry_out(found.making(NAME)) is Result.DONE
+
+    certified(store, NAME)
+    asyncio.run(make())
+    report(store, specified(store))
+
+
+def seen(store: ApiInMemory, compute: Object, size: Size | None = None, *, resizes: bool = False) -> ObservedMember:
+    """Returns the compute as a new operator sees it, after it has asked for a size, or with `resizes` for what is declared."""
+
+    async def observe() -> ObservedMember:
+        async with scene(store, compute=compute) as found:
+            instance = (await found.observed()).members[NAME].instance
+            if size or resizes:
+                step = SetRequests(NAME, instance, size) if size else ResizeMember(NAME, instance)
+                assert await found.carry_out(step) is Result.DONE
+            return (await found.observed()).members[NAME]
+
+    return asyncio.run(observe())
+
+
+def is_current(member: ObservedMember) -> bool:
+    """Whether no rollout concerns the compute."""
+    return member.resize is None and not member.revision.endswith("(other pod)")
+
+
+@pytest.mark.parametrize("reason", ["Deferred", "Infeasible"])
+def test_pod_is_current_whatever_its_node_answers(store: ApiInMemory, reason: str) -> None:
+    """That includes the way back to the size that it started with."""
+    start(store, ranges())
+    small = deepcopy(specified(store))
+    assert seen(store, ranges()).requests == ObservedRequests(LEAST, LEAST, MOST)
+
+    seen(store, ranges(), LARGE)
+    report(store, small, reason)
+    waiting = seen(store, ranges())
+    report(store, specified(store))
+    grown, shrinking = seen(store, ranges()), seen(store, ranges(), LEAST)
+
+    assert all(map(is_current, (waiting, grown, shrinking)))
+    assert waiting.requests is not None
+    assert (waiting.requests.asked, waiting.requests.granted, bool(waiting.requests.no_room)) == (LARGE, LEAST, True)
+    assert (grown.requests, shrinking.requests) == tuple(ObservedRequests(it, LARGE, MOST) for it in (LARGE, LEAST))
+    assert "ephemeral-storage" in specified(store)["requests"]
+
+
+@pytest.mark.parametrize(("code", "word"), [(404, "1.33"), (403, "quota")])
+def test_refusal_is_reported_and_restarts_nothing(store: ApiInMemory, code: int, word: str) -> None:
+    """An old Kubernetes reports no resources of a container, which must not look like a resize that never ends."""
+    start(store, ranges())
+    report(store, None)
+    store.refused, store.refusal = f"{POD}/resize", {"code": code, "message": "exceeded quota"}
+
+    member = seen(store, ranges(), LARGE)
+
+    assert is_current(member)
+    assert member.requests is not None
+    assert (member.requests.asked, member.requests.refused, word in member.requests.refusal) == (LEAST, LARGE, True)
+
+
+@pytest.mark.parametrize(("most", "kept"), [(8, "2"), (1, "1")])
+def test_other_max_is_a_resize_that_keeps_what_was_granted(store: ApiInMemory, most: int, kept: str) -> None:
+    """With the growth that its node has no room for, that resize would fail, and the compute be restarted at the peak."""
+    start(store, ranges())
+    seen(store, ranges(), LARGE)
+    large = deepcopy(specified(store))
+    seen(store, ranges(), Size(3999, MOST.memory))
+    report(store, large, "Deferred")
+
+    resize = seen(store, ranges(most)).resize
+    assert resize is not None
+    assert (resize.state, resize.lowers_memory_limit) == (ResizeState.NOT_ASKED, False)
+    seen(store, ranges(most), resizes=True)
+    report(store, specified(store))
+
+    assert (specified(store)["requests"]["cpu"], specified(store)["requests"]["memory"]) == (kept, "8Gi")
+    assert specified(store)["limits"]["cpu"] == str(most)
+    assert is_current(seen(store, ranges(most), LEAST))
+
+
+def test_running_compute_gets_autoscale_in_place_and_keeps_its_size(store: ApiInMemory) -> None:
+    """Its requests fall only once the load is known."""
+    fixed: Object = {"resources": {"requests": {"cpu": "2", "memory": "8Gi"}, "limits": {"memory": "8Gi"}}}
+    start(store, fixed)
+    assert seen(store, fixed).requests is None
+
+    seen(store, ranges(), resizes=True)
+    report(store, specified(store))
+
+    member = seen(store, ranges())
+    assert (is_current(member), member.requests) == (True, ObservedRequests(LARGE, LARGE, MOST))
