@@ -51,6 +51,10 @@ ANNOTATION_GENERATED = f"{API_GROUP}/generated"
 """On a login's Secret: the operator created the Secret, so it is deleted with the lakebase. A user's Secret never gets this."""
 ANNOTATION_ISSUER = f"{API_GROUP}/issuer"
 """On a member's certificate: a digest of its authorities and the cluster's domain. A change reissues the certificate."""
+ANNOTATION_HOSTNAMES = f"{API_GROUP}/hostnames"
+"""On a member's certificate: the declared hostnames that it has, if any."""
+ANNOTATION_CLIENT = f"{API_GROUP}/client"
+"""On a role's certificate: its `certificate_name`."""
 ANNOTATION_ASKED_SIZE = f"{API_GROUP}/asked-size"
 ANNOTATION_REFUSED_SIZE = f"{API_GROUP}/refused-size"
 """On a volume claim: the size to which its storage class refused to expand it."""
@@ -164,6 +168,11 @@ def application(cluster: str) -> str:
 def superuser(cluster: str) -> str:
     """Returns the name of the Secret with the superuser's password."""
     return f"{check_cluster_name(cluster)}-superuser"
+
+
+def client_certificate(cluster: str, name: str) -> str:
+    """Returns the name of the Secret with a role's certificate. name: from `certificate_name` in `resources/client_tls.py`."""
+    return f"{check_cluster_name(cluster)}-{name}-client-cert"
 
 
 def import_job(cluster: str) -> str:

@@ -10,6 +10,7 @@ from typing import cast
 from lakebase_operator.api.bootstrap import RESTORE_FIXED, Bootstrap
 from lakebase_operator.api.branch import FIXED, BranchSpec
 from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.overridden_settings import check_added, overridden
 
 _STATEMENTS = "initdb.postInitSQL"
 
@@ -32,9 +33,21 @@ def check_change(
     return problems
 
 
+def check_settings(before: ClusterSpec | None, after: ClusterSpec) -> list[str]:
+    """Returns one line for each overridden setting that `after` adds. before: None for a new lakebase."""
+    known = overridden(before.postgres.parameters, has_own_tls=before.needs_tls) if before else {}
+    return check_added(known, overridden(after.postgres.parameters, has_own_tls=after.needs_tls))
+
+
+def check_branch_settings(before: BranchSpec | None, after: BranchSpec) -> list[str]:
+    """Like `check_settings`, for the settings that a Branch declares itself."""
+    known = overridden(before.postgres.parameters, has_own_tls=False) if before else {}
+    return check_added(known, overridden(after.postgres.parameters, has_own_tls=False))
+
+
 def check_branch_change(before: BranchSpec, after: BranchSpec, *, is_prepared: bool = True) -> list[str]:
     """Returns one line for each change of a Branch that cannot be carried out. is_prepared: `onCreateSQL` has run."""
-    problems: list[str] = []
+    problems = check_branch_settings(before, after)
     for field in FIXED:
         known: str = getattr(before, field)
         if getattr(after, field) != known:

@@ -15,7 +15,7 @@ from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.point_in_time import MOMENT_PATTERN, check_moment
 from lakebase_operator.api.postgres import TEXTS_MAX, Parameters
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, within
-from lakebase_operator.api.services import Services
+from lakebase_operator.api.services import ClusterServices, Services
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import CLUSTER_PATTERN, check_cluster_name
 
@@ -144,7 +144,8 @@ def hosted(branch: Branch, base: ClusterSpec) -> HostedBranch:
         "pooler": None,
         "lakehouse": None,
         "retention": Retention(),
-        "services": own.services,
+        "services": ClusterServices.model_construct(**dict(own.services)),
+        "roles": tuple(role.model_copy(update={"client_certificate": False}) for role in base.roles),
         "fenced": False,
     }
     return HostedBranch(branch.metadata, base.model_copy(update=changes))

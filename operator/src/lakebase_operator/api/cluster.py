@@ -31,8 +31,8 @@ from lakebase_operator.api.pgbouncer_hba import check_behind_pooler
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.postgres import Postgres
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in, within
-from lakebase_operator.api.roles import DeclaredDatabases, DeclaredRoles, check_against_bootstrap
-from lakebase_operator.api.services import Services
+from lakebase_operator.api.roles import DeclaredDatabases, DeclaredRoles, Ensure, check_against_bootstrap
+from lakebase_operator.api.services import ClusterServices
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.survival import Survives
 
@@ -293,7 +293,7 @@ class ClusterSpec(Model):
     """True stops all actions of the operator on this lakebase, failover included."""
     fenced: bool = False
     """True stops all writes: no commit is acknowledged. When it is false again, a primary is chosen as in a failover."""
-    services: Services = Services()
+    services: ClusterServices = ClusterServices()
     certificate_authority: SecretReference | None = None
     """On Kubernetes: a Secret with a certificate authority that clients already trust (`tls.crt` and `tls.key`, as
     cert-manager writes them). It signs the lakebase's own authority, so that clients need to trust no other.
@@ -305,6 +305,16 @@ class ClusterSpec(Model):
     def has_read_pooler(self) -> bool:
         """Whether the poolers have a port for reads."""
         return self.pooler is not None and self.pooler.read_only
+
+    @property
+    def certified_roles(self) -> list[str]:
+        """The names of the roles that log in with a client certificate."""
+        return [role.name for role in self.roles if role.client_certificate and role.ensure is Ensure.PRESENT]
+
+    @property
+    def needs_tls(self) -> bool:
+        """Whether PostgreSQL has to offer TLS with its member's certificate, also on one machine."""
+        return bool(self.services.hostnames or self.certified_roles)
 
     @field_validator("bootstrap")
     @classmethod

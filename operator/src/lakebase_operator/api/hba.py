@@ -1,8 +1,10 @@
 """Checks that PostgreSQL can parse a line of `pg_hba.conf`. An invalid line would keep every compute from starting."""
 
 import re
-from collections.abc import Mapping
-from ipaddress import ip_address, ip_network
+from collections.abc import Mapping, Sequence
+from ipaddress import ip_network
+
+from lakebase_operator.api.hostnames import is_address
 
 _TYPES = ("local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc")
 _OPTIONS: Mapping[str, frozenset[str]] = {
@@ -14,9 +16,12 @@ _OPTIONS: Mapping[str, frozenset[str]] = {
         "ldapurl", "ldapscheme", "ldaptls", "ldapserver", "ldapport", "ldapprefix", "ldapsuffix", "ldapbasedn", "ldapbinddn",
         "ldapbindpasswd", "ldapsearchattribute", "ldapsearchfilter",
     }),
+    "oauth": frozenset({"issuer", "scope", "validator", "delegate_ident_mapping", "map"}),
     "radius": frozenset({"radiusservers", "radiussecrets", "radiusports", "radiusidentifiers"}),
 }  # fmt: skip
-"""Authentication methods of PostgreSQL 17 on Linux, each with its own options (`parse_hba_auth_opt`, hba.c)."""
+"""Authentication methods of PostgreSQL on Linux, each with its own options (`parse_hba_auth_opt`, hba.c)."""
+OAUTH_SINCE = 18
+"""The first major that has the method `oauth`."""
 _CERTIFICATE_OPTIONS = {"clientcert": ("verify-full", "verify-ca"), "clientname": ("CN", "DN")}
 """Options that every method accepts on hostssl lines, with their values. `clientcert=1` was valid until version 13."""
 _REQUIRED_TYPE = {"cert": "hostssl", "peer": "local"}
@@ -34,6 +39,50 @@ def fields_of(line: str) -> list[str]:
     return [field for field in _FIELD.findall(line) if not field.startswith("#")]
 
 
+def method_at(fields: Sequence[str]) -> int:
+    """Returns the index of the method among a line's fields, which may be too few to have it."""
+    if fields and fields[0] == "local":
+        return 3
+    # Address and mask may be separate fields.
+    return 5 if len(fields) > 4 and is_address(fields[3]) and is_address(fields[4]) else 4
+
+
+def is_oauth(line: str) -> bool:
+    """Whether the line has the method `oauth`."""
+    fields = fields_of(line)
+    return fields[method_at(fields) :][:1] == ["oauth"]
+
+
+def for_major(line: str, major: int) -> str:
+    """Returns the line, or one that rejects its clients if this major would not start with it, as after an undone upgrade."""
+    if major >= OAUTH_SINCE or not is_oauth(line):
+        return line
+    fields = fields_of(line)
+    return " ".join([*fields[: method_at(fields)], "reject"])
+
+
+def check_oauth(line: str, major: int, libraries: str) -> str:
+    """Returns why PostgreSQL would not load a line with `oauth` that has passed `check_hba`; empty if it would.
+
+    libraries: the setting `oauth_validator_libraries`. The rules are those of `parse_hba_line` and `check_oauth_validator`.
+    """
+    fields = fields_of(line)
+    parts = (option.partition("=") for option in _options(fields[method_at(fields) + 1 :]))
+    options = {name: value for name, _, value in parts}
+    listed = [name.strip().strip('"') for name in libraries.split(",") if name.strip()]
+    if major < OAUTH_SINCE:
+        return f"oauth needs PostgreSQL {OAUTH_SINCE}, and majorVersion is {major}: upgrade first"
+    if not options.keys() >= {"issuer", "scope"}:
+        return "oauth needs the options issuer and scope"
+    if options.get("delegate_ident_mapping") == "1" and "map" in options:
+        return "write either map or delegate_ident_mapping=1, not both"
+    if not listed:
+        return "oauth needs a library that validates tokens: name it in the parameter oauth_validator_libraries"
+    if options.get("validator", listed[0] if len(listed) == 1 else "") not in listed:
+        return f"write validator=NAME with one of oauth_validator_libraries: {', '.join(listed)}"
+    return ""
+
+
 def check_hba(line: str) -> str:
     """Returns what is wrong with the line and what to write instead; empty if PostgreSQL accepts its fields."""
     if "\n" in line or "\0" in line:
@@ -46,9 +95,7 @@ def check_hba(line: str) -> str:
     kind, *rest = fields
     if kind not in _TYPES:
         return f"{line!r} begins with {kind!r}: write one of {', '.join(_TYPES)}"
-    method = 2 if kind == "local" else 3
-    if kind != "local" and len(rest) > method and _is_address(rest[2]) and _is_address(rest[3]):
-        method = 4  # Address and mask are separate fields.
+    method = method_at(fields) - 1
     if len(rest) <= method:
         form = "local DATABASE USER METHOD" if kind == "local" else f"{kind} DATABASE USER ADDRESS METHOD"
         return f"{line!r} is too short: write {form}"
@@ -59,9 +106,14 @@ def check_hba(line: str) -> str:
     only = _REQUIRED_TYPE.get(rest[method])
     if only not in (None, kind):
         return f"{line!r}: {rest[method]} is for {only} lines only"
-    options = [option.strip() for field in rest[method + 1 :] for option in _OPTION.findall(field)]
-    problems = (_check_option(kind, rest[method], option.replace('"', "")) for option in options if option)
+    problems = (_check_option(kind, rest[method], option) for option in _options(rest[method + 1 :]))
     return next((f"{line!r}: {problem}" for problem in problems if problem), "")
+
+
+def _options(fields: Sequence[str]) -> list[str]:
+    """Returns each NAME=VALUE of the fields behind a method, without quotes."""
+    options = (option.strip() for field in fields for option in _OPTION.findall(field))
+    return [option.replace('"', "") for option in options if option]
 
 
 def _check_option(kind: str, method: str, option: str) -> str:
@@ -78,17 +130,9 @@ def _check_option(kind: str, method: str, option: str) -> str:
     return "" if value in values else f"{option!r}: write {' or '.join(f'{name}={each}' for each in values)}"
 
 
-def _is_address(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True
-
-
 def _is_host(text: str) -> bool:
     """Whether the text is a network, an address, a host name, or a keyword such as `all`."""
-    if text in _ANY_HOST or _is_address(text):
+    if text in _ANY_HOST or is_address(text):
         return True
     if "/" not in text:
         return re.fullmatch(r"\.?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", text) is not None

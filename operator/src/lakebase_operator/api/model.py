@@ -1,5 +1,6 @@
 """The base classes of all models: immutable, with camelCase names in documents and snake_case names in Python."""
 
+from collections.abc import Sequence
 from typing import Self, cast, get_args, get_origin
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, ValidationInfo, field_validator, model_validator
@@ -63,10 +64,10 @@ class OperatorModel(_Base):
         return self.model_validate({**self.__dict__, **changes}, extra="forbid")
 
 
-def rules(*expressions: tuple[str, str]) -> JsonDict:
+def rules(*expressions: tuple[str, str], more: Sequence[JsonDict] = ()) -> JsonDict:
     """Returns validation rules for the API server, to attach to a field or a model.
 
     Each rule is an expression in CEL (`self` is the new value, `oldSelf` the previous one) and the message for when it is
-    false. The local platform makes the same checks in `allowed_changes.py`.
+    false. The local platform makes the same checks in `allowed_changes.py`. more: complete rules, with further keys.
     """
-    return {"x-kubernetes-validations": [{"rule": rule, "message": message} for rule, message in expressions]}
+    return {"x-kubernetes-validations": [*({"rule": rule, "message": text} for rule, text in expressions), *more]}

@@ -7,7 +7,7 @@ by password alone: whoever needs another proof is rejected.
 import re
 from ipaddress import ip_address, ip_network
 
-from lakebase_operator.api.hba import fields_of
+from lakebase_operator.api.hba import fields_of, is_oauth
 
 _TYPES = {"host": "host", "hostssl": "hostssl", "hostnossl": "hostnossl", "hostnogssenc": "host"}
 """The types that can match a client of the pooler."""
@@ -29,10 +29,12 @@ def pooler_line(line: str) -> str:
 def check_behind_pooler(line: str) -> str:
     """Returns why a pooler cannot keep out just those whom the line keeps out; empty if it can."""
     fields = _translate(line)
-    if all(fields) or fields[-1] != "reject":
-        return ""
     # The options are left out, since they may have a password for LDAP.
     shown = " ".join(fields_of(line)[:4])
+    if fields and is_oauth(line):
+        return f"{shown!r}: PgBouncer cannot log clients in with oauth: leave out this line or the pooler"
+    if all(fields) or fields[-1] != "reject":
+        return ""
     return f"{shown!r}: a pooler knows no groups, patterns, files or host names: list the databases, users and networks"
 
 

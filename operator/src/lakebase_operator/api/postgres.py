@@ -1,6 +1,6 @@
 """`spec.postgres`: the PostgreSQL that computes run, with its settings and its rules for logins."""
 
-from typing import Annotated
+from typing import Annotated, Self
 
 from pydantic import (
     AfterValidator,
@@ -8,12 +8,14 @@ from pydantic import (
     Field,
     ValidationInfo,
     field_validator,
+    model_validator,
 )
 
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
-from lakebase_operator.api.hba import check_hba
+from lakebase_operator.api.hba import check_hba, check_oauth, is_oauth
 from lakebase_operator.api.majors import Major
 from lakebase_operator.api.model import ACCEPTED, Model, rules
+from lakebase_operator.api.overridden_settings import rules_against_adding
 from lakebase_operator.api.parameters import REFUSED, check_parameter, check_together
 from lakebase_operator.api.postgres_metrics import PostgresMetrics
 
@@ -56,6 +58,7 @@ Parameters = Annotated[
                 "!('synchronous_standby_names' in self) || self['synchronous_standby_names'] == ''",
                 "synchronous_standby_names: leave it out, the safekeepers are the synchronous copies",
             ),
+            more=rules_against_adding(),
         ),
     ),
     AfterValidator(_check_parameters),
@@ -91,3 +94,11 @@ class Postgres(Model):
         if problems and info.context != ACCEPTED:
             raise ValueError("; ".join(problems))
         return value
+
+    @model_validator(mode="after")
+    def _can_load_oauth(self, info: ValidationInfo) -> Self:
+        libraries = {name.lower(): it for name, it in self.parameters.items()}.get("oauth_validator_libraries", "")
+        for line in filter(is_oauth, self.hba):
+            if info.context != ACCEPTED and (problem := check_oauth(line, self.major_version, libraries)):
+                raise ValueError(f"hba: {line!r}: {problem}")
+        return self

@@ -21,6 +21,7 @@ _RESERVED_ROLES = ["postgres", "public", "none"]
 _RESERVED_DATABASES = ["postgres", "template0", "template1"]
 _RESERVED = "PostgreSQL or the operator uses this name: write another"
 _ONE_PASSWORD = "write either passwordSecret or disablePassword, not both"
+_NO_PASSWORD = "a role with clientCertificate cannot log in with a password: leave passwordSecret out"
 _NEEDS_OWNER = "write the role that is to own the database as owner"
 _BY_NAME: JsonDict = {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]}
 
@@ -91,7 +92,8 @@ class DeclaredRole(_Entry):
 
     model_config = ConfigDict(
         json_schema_extra=rules(
-            ("!(has(self.passwordSecret) && has(self.disablePassword) && self.disablePassword)", _ONE_PASSWORD)
+            ("!(has(self.passwordSecret) && has(self.disablePassword) && self.disablePassword)", _ONE_PASSWORD),
+            ("!(has(self.passwordSecret) && has(self.clientCertificate) && self.clientCertificate)", _NO_PASSWORD),
         )
     )
 
@@ -118,11 +120,17 @@ class DeclaredRole(_Entry):
     """Unset: the password stays as it is."""
     disable_password: bool = False
     """Removes the password."""
+    client_certificate: bool = Field(default=False, exclude_if=lambda value: not value)
+    """The role logs in with the certificate in the Secret LAKEBASE-ROLE-client-cert: not with a password, through the pooler,
+    or to a branch.
+    """
 
     @model_validator(mode="after")
     def _one_password(self) -> Self:
         if self.password_secret is not None and self.disable_password:
             raise ValueError(_ONE_PASSWORD)
+        if self.password_secret is not None and self.client_certificate:
+            raise ValueError(_NO_PASSWORD)
         return self
 
 
@@ -205,6 +213,8 @@ def check_against_bootstrap(entry: DeclaredRole | DeclaredDatabase, database: st
         return
     if entry.ensure is Ensure.ABSENT:
         raise ValueError(f"{entry.name!r} is declared in spec.bootstrap, and cannot be absent")
+    if isinstance(entry, DeclaredRole) and entry.client_certificate:
+        raise ValueError(f"{owner!r} is the owner in spec.bootstrap, who needs its password: certify another role")
     if isinstance(entry, DeclaredRole) and (not entry.login or entry.password_secret or entry.disable_password):
         raise ValueError(
             f"{owner!r} is the owner in spec.bootstrap, whose password the operator keeps: "

@@ -6,6 +6,7 @@ from pydantic import (
     Field,
 )
 
+from lakebase_operator.api.hostnames import Hostnames
 from lakebase_operator.api.model import Model
 
 
@@ -69,3 +70,11 @@ class Services(Model):
     def is_dual_stack(self) -> bool:
         """Whether a Service that leads to computes, or to their proxy, asks for both families."""
         return self.rw.is_dual_stack or self.ro.is_dual_stack
+
+
+class ClusterServices(Services):
+    """The Services that clients connect to, and the names under which they are reached from outside."""
+
+    # Not for a Branch: it shares the lakebase's authority, so its superuser could pose as the lakebase.
+    hostnames: Hostnames = Field(default=(), exclude_if=lambda hosts: not hosts)
+    """More DNS names and IP addresses for the certificates that clients see, so that `sslmode=verify-full` accepts them."""

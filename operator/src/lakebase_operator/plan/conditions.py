@@ -49,6 +49,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.reshard.status import failed_resharding
 from lakebase_operator.plan.operations.sleep.status import available_in_sleep, page_service_in_sleep
 from lakebase_operator.plan.reports import CallProblem, MemberReport, StorageTrouble
+from lakebase_operator.plan.roles_model import SetClientCertificate
 from lakebase_operator.resources.roles import ROLES
 
 QUICK_ENDS_MAX = 3
@@ -566,6 +567,8 @@ def _refused(draft: Draft, optional: set[str]) -> _Problems:
                 what = "the Services"
             case DeclareDatabase():
                 what = "the logins"
+            case SetClientCertificate(name):
+                what = f"the client certificate of {name}"
             case _:
                 continue
         if outcome.word == NAME_TAKEN:

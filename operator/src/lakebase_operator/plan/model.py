@@ -49,7 +49,7 @@ from lakebase_operator.plan.reports import (
     StorageTrouble,
     StoredShardMap,
 )
-from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, Tenant
+from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, SetClientCertificate, Tenant
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.roles import StatusReport
 from lakebase_operator.resources.shard_map import ShardAddress
@@ -285,6 +285,8 @@ class Certificates:
     authority: int | None = None
     """When the next step of replacing the authority is due; None if the authority is not going to be replaced."""
     signer: ObservedSigner | None = None
+    clients: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}))
+    """The certificates of roles, by `SetClientCertificate.name`."""
 
 
 @dataclass(frozen=True)
@@ -627,6 +629,7 @@ Step = (
     | ReadRestores
     | PointEndpoints
     | RenewAuthority
+    | SetClientCertificate
     | BranchStep
     | ProxyStep
 )

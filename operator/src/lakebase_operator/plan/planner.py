@@ -17,6 +17,7 @@ from lakebase_operator.plan.branch.from_backup import note_borrowing
 from lakebase_operator.plan.branch.lakehouse import LAKEHOUSE, keep_lakehouse
 from lakebase_operator.plan.branch.lost_page_servers import push_shard_map, reconcile_shards
 from lakebase_operator.plan.branch.migrations import MIGRATIONS, note_migrations
+from lakebase_operator.plan.branch.overridden_settings import OVERRIDDEN_SETTINGS
 from lakebase_operator.plan.branch.preparation import note_prepared
 from lakebase_operator.plan.branch.proxies import POOLERS, keep_proxies
 from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main
@@ -29,6 +30,7 @@ from lakebase_operator.plan.checks import check, check_branch
 from lakebase_operator.plan.cluster.addresses import keep_addresses
 from lakebase_operator.plan.cluster.authority_rotation import renew_authority
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED, keep_branches
+from lakebase_operator.plan.cluster.client_certificates import keep_client_certificates
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import judge_disks
 from lakebase_operator.plan.cluster.membership import MEMBERSHIP, reconcile_membership
 from lakebase_operator.plan.cluster.spreading import SPREADING, follow_demand
@@ -72,6 +74,7 @@ REPORTERS = (
     RESHARD,
     POOLERS,
     ROLES,
+    OVERRIDDEN_SETTINGS,
     SPREADING,
     POSTGRES_CHECK,
     SIZES,
@@ -156,6 +159,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield push_shard_map, Kind.ANY, None
     yield keep_endpoints, Kind.WITH_STATUS, Work.USE_PRIMARY
     yield renew_authority, Kind.WITH_STATUS, Work.RESTART_MEMBER
+    yield keep_client_certificates, Kind.MAIN, None
     yield keep_proxies, Kind.WITH_STATUS, None
     yield keep_lakehouse, Kind.MAIN, Work.RESTART_MEMBER
     yield keep_branches, Kind.WITH_STATUS, None

@@ -85,6 +85,15 @@ class DeclareRoles:
 
 
 @dataclass(frozen=True)
+class SetClientCertificate:
+    """Issues a role's certificate, in place of an earlier one, or removes it. `pg_hba.conf` decides whether it logs in."""
+
+    name: str
+    """From `certificate_name` in `resources/client_tls.py`."""
+    is_wanted: bool
+
+
+@dataclass(frozen=True)
 class RolesReply:
     """Answer to DeclareRoles: every entry was tried."""
 

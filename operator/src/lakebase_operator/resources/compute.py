@@ -9,6 +9,7 @@ from lakebase_operator.api.members import Compute, ComputeSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
+from lakebase_operator.resources.client_tls import tls_settings
 from lakebase_operator.resources.disk_budgets import BUDGETS_FILE, disk_budgets
 from lakebase_operator.resources.member_manifest import (
     RENDERED_MAX,
@@ -90,7 +91,7 @@ def compute(
     disk_size = spec.safekeepers.storage.size if site.has_volumes else None
     loaded = preload_settings(spec, site, major) if preloaded is None else preloaded
     parameters = {name: value for name, value in spec.postgres.parameters.items() if name.lower() not in loaded}
-    parameters |= {**loaded, **site.postgres_parameters}
+    parameters |= {**loaded, **(tls_settings(place) if spec.needs_tls else {}), **site.postgres_parameters}
     if is_sealed:
         parameters = {name: value for name, value in parameters.items() if name.lower() not in _SEALED} | _SEALED
     chosen = {name.lower() for name in parameters}
@@ -130,7 +131,7 @@ def compute(
 
     text, sized = config(reloadable), _sized(spec, site)
     access = {
-        "pg_hba.conf": hba(cluster, site, lacks_operator=lacks_operator, is_sealed=is_sealed),
+        "pg_hba.conf": hba(cluster, site, major=major, lacks_operator=lacks_operator, is_sealed=is_sealed),
         "pg_ident.conf": ident(site, cluster),
     }
     files = {"compute.toml": text, BUDGETS_FILE: budgets.text, **access, **metrics_files(spec, is_sealed=is_sealed)}

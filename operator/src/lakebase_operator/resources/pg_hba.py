@@ -6,10 +6,13 @@ They replace the files of an imported database. PostgreSQL reads them again when
 from collections.abc import Sequence
 
 from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
+from lakebase_operator.api.hba import for_major
 from lakebase_operator.api.pgbouncer_hba import pooler_line
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
 from lakebase_operator.api.roles import Ensure
 from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE, lakehouse, pooler_service
+from lakebase_operator.resources.client_tls import hostnames_comment, ident_lines, pooler_lines, with_certificates
 from lakebase_operator.resources.postgres_metrics import user_queries
 from lakebase_operator.resources.site import Site
 
@@ -21,7 +24,9 @@ _FIRST_MAP = "lakebase_first"
 _POOLER_MAP = "lakebase_pooler"
 
 
-def hba(cluster: Declared, site: Site, *, lacks_operator: bool = False, is_sealed: bool = False) -> str:
+def hba(
+    cluster: Declared, site: Site, *, major: int = POSTGRES_MAJOR, lacks_operator: bool = False, is_sealed: bool = False
+) -> str:
     """Returns `pg_hba.conf`: the operator's rules, the declared lines, then passwords for all other connections.
 
     lacks_operator: the database was imported, and may not have the operator's role yet. is_sealed: only the operator's rules.
@@ -31,6 +36,7 @@ def hba(cluster: Declared, site: Site, *, lacks_operator: bool = False, is_seale
     local_method = f"peer map={IDENT_MAP}" if site.superusers else "trust"
     superuser = [] if postgres.superuser_access else [f"host all postgres {network} reject" for network in everywhere]
     own = [
+        *hostnames_comment(cluster.spec),
         # These rules come first, so that a declared line cannot lock the operator out.
         f"local all,replication postgres {local_method}",
         *(_operator(site.operator_role, everywhere) if site.operator_role else ()),
@@ -40,12 +46,15 @@ def hba(cluster: Declared, site: Site, *, lacks_operator: bool = False, is_seale
         *(_pooler(site) if cluster.spec.pooler else ()),
         # The agent runs the user's queries for metrics. A user who may be `postgres` here gains nothing by these lines.
         *dict.fromkeys(f'local "{it.database}" "{it.role}" {local_method}' for it in user_queries(cluster.spec)),
-        *postgres.hba,
+    ]
+    for_users = [
+        *(for_major(line, major) for line in postgres.hba),
         "local all all scram-sha-256",
         *superuser,
         *(f"host all all {network} scram-sha-256" for network in everywhere),
         *_replication(cluster),
     ]
+    for_clients += with_certificates(for_users, cluster.spec.certified_roles)
     return "".join(f"{line}\n" for line in (own if is_sealed else own + for_clients))
 
 
@@ -53,9 +62,11 @@ def pooler_hba(cluster: Declared, site: Site) -> str:
     """Returns PgBouncer's rules, which admit no client that `hba` would keep from connecting directly."""
     postgres = cluster.spec.postgres
     lines = [
+        *hostnames_comment(cluster.spec),
         f"local {CONSOLE} {CONSOLE} trust",
         f"host {CONSOLE} all all reject",
         *(f"host all,replication {role} all reject" for role in (CONSOLE, POOLER_ROLE, site.operator_role) if role),
+        *pooler_lines(cluster.spec.certified_roles),
         *filter(None, map(pooler_line, postgres.hba)),
         *(() if postgres.superuser_access else ("host all postgres all reject",)),
         "host all all all scram-sha-256",
@@ -74,7 +85,7 @@ def ident(site: Site, cluster: Declared) -> str:
         # The name alone would not do: the compute of a branch can be given any name.
         name = f"{pooler_service(cluster.metadata.name)}-[0-9]+"
         lines.append(f'{_POOLER_MAP} "/^(?=(.*,)?OU=client(,|$))(.*,)?CN={name}(,|$)" {POOLER_ROLE}\n')
-    return "".join(lines)
+    return "".join([*lines, *ident_lines(cluster.spec.certified_roles)])
 
 
 def lake_replica_access(cluster: Declared, site: Site) -> dict[str, str]:

@@ -131,7 +131,13 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site, serves: 
         idle_seconds = min(chosen, _SERVER_IDLE_SECONDS_MAX, sleep_after_ms / 2000)
         settings |= {"min_pool_size": 0, "server_idle_timeout": idle_seconds}
     peers, at_start = "", _sessions(declared)
-    if site.local_proxy:
+    if cluster.spec.certified_roles:
+        # Without it, a role that shows its certificate reads "unknown ca", as if that were faulty.
+        settings["client_tls_ca_file"] = place.authority
+    if site.local_proxy and cluster.spec.needs_tls:
+        settings.setdefault("client_tls_sslmode", "prefer")
+        settings |= {"client_tls_cert_file": place.certificate, "client_tls_key_file": place.key}
+    elif site.local_proxy:
         # On one machine, as at PostgreSQL, clients come over loopback and without TLS.
         settings["client_tls_sslmode"] = "disable"
     else:

@@ -125,6 +125,10 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Turn conditional writes on, or move to an object storage service that supports them.",
         quotes=False,
     ),
+    "SettingsOverridden": Explanation(
+        "Some of the PostgreSQL settings in the manifest have no effect, because Lakebase sets them itself.",
+        "Remove them from spec.postgres.parameters.",
+    ),
     "NotRenewed": Explanation(
         "Certificates of the lakebase's own servers were not renewed. When they expire, the database stops.",
         "Check that spec.paused is not set in the manifest, and read the operator's log.",

@@ -14,7 +14,7 @@ from pathlib import Path
 from shlex import quote
 
 from lakebase_operator.addresses import join_address
-from lakebase_operator.api.allowed_changes import check_change
+from lakebase_operator.api.allowed_changes import check_change, check_settings
 from lakebase_operator.api.bootstrap import STANDBY_FIXED, STANDBY_STAYS
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
@@ -127,6 +127,7 @@ def bring_up(
             check_initdb(engine.postgres_bin_dir)
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
         check_lakehouse(directory, wish.manifest.spec)
+        _check_settings(directory, wish.manifest)
         check_branches(directory, settings.name, wish.branches)
         check_databases(settings.name, wish.databases)
         drawn = RolePasswords(directory.secrets).check_missing(wish.manifest.spec)
@@ -288,6 +289,13 @@ def _choose_ports(directory: Directory, port: int | None) -> None:
             f"another program on {directory.loopback} uses port {text}. Stop that program: "
             "a lakebase cannot change its ports, since its clients rely on them"
         )
+
+
+def _check_settings(directory: Directory, declared: LakebaseCluster) -> None:
+    """Raises: NotReady if the manifest adds a setting that would have no effect."""
+    known = read_manifest(directory).spec if directory.manifest_file.exists() else None
+    if problems := check_settings(known, declared.spec):
+        raise NotReady("\n".join(problems))
 
 
 def declare(directory: Directory, declared: LakebaseCluster) -> int:

@@ -26,9 +26,10 @@ def renew_authority(draft: Draft, _log: Log) -> None:
 
 
 def late(draft: Draft) -> list[str]:
-    """The names of the members whose certificates are overdue, and of the authority's Secret if the authority is."""
+    """The names of the members and roles whose certificates are overdue, and of the authority's Secret if the authority is."""
     certificates = draft.observed.certificates
     due = dict(certificates.members)
+    due |= {naming.client_certificate(draft.name, name): due_ms for name, due_ms in certificates.clients.items()}
     if certificates.authority is not None:
         due[naming.authority(draft.name)] = certificates.authority
     return sorted(name for name, due_ms in due.items() if due_ms and draft.observed.now_ms >= due_ms + LATE_MS)

@@ -30,7 +30,7 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.operations.sizes.step_types import SetRequests
-from lakebase_operator.plan.roles_model import DeclareRoles
+from lakebase_operator.plan.roles_model import DeclareRoles, SetClientCertificate
 from lakebase_operator.platform import CallRefused, StatusUnreadable, VersionConflict
 from lakebase_operator.platform.bootstrap_database import Declaration, admit, declare
 from lakebase_operator.platform.calls import call, outcome_of
@@ -122,6 +122,8 @@ class Applier:
                 )
             case PointEndpoints(wanted):
                 await point_endpoints(self._writer, cluster, wanted, self._parts.settings.ip_family)
+            case SetClientCertificate():
+                await self._parts.authority.set_client(step)
             case RenewAuthority(due_ms, members):
                 await self._renew_authority(due_ms, members)
             case _:

@@ -57,7 +57,7 @@ class MemberApplier:
             if step.restarts:
                 await self._stop_outdated(step, declared, live)
             else:
-                await self._parts.certify(manifest, kept=kept)
+                await self._parts.certify(manifest, cluster.spec, kept=kept)
                 await self._dry_run(manifest, declared, live)
             return
         if role in CLAIM_ROLES:
@@ -68,7 +68,7 @@ class MemberApplier:
                     await self._dry_run(manifest, declared, present)
                     await self._writer.delete_pod(present)
                 return
-        await self._parts.certify(manifest, kept=kept)
+        await self._parts.certify(manifest, cluster.spec, kept=kept)
         has_new_files = not self._objects.has(hashed(configuration(manifest, owner)))
         for document in companions(manifest, owner):
             await self._writer.put(document)

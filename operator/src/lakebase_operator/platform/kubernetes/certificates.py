@@ -21,14 +21,23 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.object_storage import SecretReference
 from lakebase_operator.plan.model import Certificates
+from lakebase_operator.plan.roles_model import SetClientCertificate
 from lakebase_operator.platform.admin_access import Credentials
+from lakebase_operator.platform.java_keystore import keystore
 from lakebase_operator.platform.kubernetes import copied_namespace
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.cross_signing import Signer, certificates_in, lifetime, sign
-from lakebase_operator.platform.kubernetes.ownership import is_left_over, name_taken
+from lakebase_operator.platform.kubernetes.cross_signing import (
+    Signer,
+    certificates_in,
+    for_clients_only,
+    lifetime,
+    sign,
+)
+from lakebase_operator.platform.kubernetes.ownership import check_ours, is_left_over, name_taken
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.platform.programs import run
+from lakebase_operator.resources.client_tls import common_name
 from lakebase_operator.resources.kubernetes.member import secret
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
@@ -88,7 +97,7 @@ class Authority:
         self.copy = ""
         """The advice for the user if the lakebase is a copy restored from a backup; otherwise empty."""
         self._lock = asyncio.Lock()
-        # Branches queue here first. Each round of the lakebase takes `_lock`, and so waits for one of their certificates at most.
+        # Branches and roles queue here first. Each round takes `_lock`, and so waits for one of their certificates at most.
         self._branches_lock = asyncio.Lock()
 
     def cluster(self) -> str:
@@ -111,6 +120,7 @@ class Authority:
             members={name: _due_ms(found) for name, found in secrets.items() if found is not None},
             authority=_due_ms(own) if own is not None else None,
             signer=self._signer.seen,
+            clients={} if branch else self._clients(),
         )
 
     async def load(self, declared: SecretReference | None, branch: Owner | None = None) -> None:
@@ -141,8 +151,8 @@ class Authority:
                 self._objects.put(await copied_namespace.mark(self._api, known))
             await self._signer.refresh(declared, self._directory / f"{OPERATOR}.pem" if self._content else None)
 
-    def is_due(self, name: str, branch: Owner | None = None) -> bool:
-        """Whether a member's certificate is missing, due for renewal, or was issued under other authorities."""
+    def is_due(self, name: str, branch: Owner | None = None, hostnames: Sequence[str] = ()) -> bool:
+        """Whether a member's certificate is missing, due for renewal, or was issued under other authorities or hostnames."""
         found = self._secret(certificate(name), branch)
         if found is None:
             return True
@@ -150,13 +160,16 @@ class Authority:
         own, _, signer = noted.get(naming.ANNOTATION_ISSUER, "").partition(".")
         # While the external signer is unusable, keep the certificates that it signed earlier.
         is_current = own == self._issuer(branch) and self._signer.name in (signer, None)
-        return not is_current or 1000 * time.time() > _due_ms(found)
+        has_hostnames = noted.get(naming.ANNOTATION_HOSTNAMES, "") == " ".join(hostnames)
+        return not is_current or not has_hostnames or 1000 * time.time() > _due_ms(found)
 
-    async def ensure(self, cluster: str, manifest: Manifest, services: Sequence[str], *, kept: bool) -> None:
+    async def ensure(
+        self, cluster: str, manifest: Manifest, services: Sequence[str], *, kept: bool, hostnames: Sequence[str] = ()
+    ) -> None:
         """Makes the authority and a member's certificate where they are missing or old.
 
         services: names of the Services that route to the member; kept: the authority outlives the lakebase, because the retained
-        volumes accept only this authority.
+        volumes accept only this authority; hostnames: the declared ones.
 
         Raises: ApiFailed, ProgramFailed, OSError; CallRefused if a foreign Secret has the name.
         """
@@ -170,8 +183,30 @@ class Authority:
             elif known is None:
                 # The Secret was deleted. Recreate it from memory: the members trust only this authority.
                 self._objects.put(await self._put(self._content, kept=kept))
-            if self.is_due(manifest.name):
-                await self._writer.apply(await self._certify(manifest, services))
+            if self.is_due(manifest.name, hostnames=hostnames):
+                await self._writer.apply(await self._certify(manifest, services, hostnames=hostnames))
+
+    async def set_client(self, step: SetClientCertificate) -> None:
+        """Issues or deletes the Secret with a role's certificate. Errors are those of `ensure`."""
+        name = naming.client_certificate(self._owner.name, step.name)
+        if not step.is_wanted:
+            await self._writer.delete("Secret", name)
+            return
+        # The step is repeated in every round while the name is taken, so find that out before making a key.
+        if (present := await self._api.get("Secret", self._owner.namespace, name)) is not None:
+            check_ours(present, self._owner)
+        async with self._branches_lock, self._lock:
+            if not self._content:
+                raise ApiFailed(0, "", "the lakebase's certificate authority is not loaded")
+            files, issuer = await self._client_files(common_name(step.name)), self._issuer(None)
+        noted = {
+            naming.ANNOTATION_RENEW: str(int(time.time()) + RENEW_SECONDS),
+            naming.ANNOTATION_ISSUER: issuer,
+            naming.ANNOTATION_CLIENT: step.name,
+        }
+        data = {key: base64.b64encode(content).decode() for key, content in files.items()}
+        meta = new_metadata(self._owner, name, annotations=noted)
+        await self._writer.apply(new_object("Secret", meta, type="kubernetes.io/tls", data=data))
 
     async def ensure_for_branch(self, cluster: str, manifest: Manifest, services: Sequence[str], branch: Owner) -> None:
         """Makes a certificate that is valid for one Branch only. Arguments and errors are those of `ensure`, and ValueError."""
@@ -229,6 +264,36 @@ class Authority:
             await self._adopt(changed)
             _log.info("%s: %s", where[2], "the old authority is forgotten" if older else "another authority takes over")
 
+    def _clients(self) -> dict[str, int]:
+        """Returns `Certificates.clients`. A certificate from before a change of the authorities is due at once."""
+        due: dict[str, int] = {}
+        for found in self._objects.of("Secret", self._owner.namespace, self._owner.key):
+            noted = annotations(found)
+            name = noted.get(naming.ANNOTATION_CLIENT)
+            # A user's copy of the Secret has its annotations, too.
+            is_original = name and metadata(found)["name"] == naming.client_certificate(self._owner.name, name)
+            if name and is_original and not is_left_over(found, self._owner):
+                due[name] = _due_ms(found) if noted.get(naming.ANNOTATION_ISSUER) == self._issuer(None) else 0
+        return due
+
+    async def _client_files(self, name: str) -> dict[str, bytes]:
+        """Issues a role's certificate with this common name, and returns what its Secret holds."""
+        await self._issue("client", name, ())
+        issued, key = (self._directory / f"{name}.{end}" for end in ("pem", "key"))
+        try:
+            chain = certificates_in(issued.read_text())[1:]
+            own = await for_clients_only(issued, key, self._directory / "ca.pem", self._directory / "ca.key")
+            issued.write_text("".join([own, *chain]))
+            files = {
+                "tls.crt": issued.read_bytes(),
+                "tls.key": key.read_bytes(),
+                "tls.p12": await keystore(issued, key),
+            }
+        finally:
+            issued.unlink()
+            key.unlink()
+        return {**files, "ca.crt": self._content["ca.crt"].encode()}
+
     def _credentials(self, authority: str) -> Credentials | None:
         files = [self._directory / name for name in (authority, f"{OPERATOR}.pem", f"{OPERATOR}.key")]
         return Credentials(*files) if self._content else None
@@ -242,10 +307,12 @@ class Authority:
         """Returns a digest of what certificates depend on: the authorities, the cluster's domain, and the Branch."""
         return digest(self._content.get("ca.crt", ""), self._cluster_domain, *([branch.uid] if branch else []))
 
-    async def _certify(self, manifest: Manifest, services: Sequence[str], branch: Owner | None = None) -> Object:
+    async def _certify(
+        self, manifest: Manifest, services: Sequence[str], branch: Owner | None = None, hostnames: Sequence[str] = ()
+    ) -> Object:
         """Issues a member's certificate, and returns its Secret."""
         where = self._owner.namespace, self._cluster_domain
-        reached_by = [host for service in services for host in hosts(service, *where)]
+        reached_by = [*(host for service in services for host in hosts(service, *where)), *hostnames]
         renew_after = await self._issue(ROLES[manifest.role].certificate, manifest.name, reached_by, manifest.branch)
         issued, key = (self._directory / f"{manifest.name}.{end}" for end in ("pem", "key"))
         files = {"tls.crt": issued.read_text(), "tls.key": key.read_text(), "ca.crt": self._content["ca.crt"]}
@@ -253,7 +320,7 @@ class Authority:
         issued.unlink()
         key.unlink()
         issuer = f"{self._issuer(branch)}.{self._signer.name or ''}"
-        return secret(manifest, branch or self._owner, files, renew_after, issuer)
+        return secret(manifest, branch or self._owner, files, renew_after, issuer, hostnames)
 
     async def _make(self, cluster: str) -> dict[str, str]:
         """Returns what the Secret of a new authority holds."""

@@ -9,8 +9,10 @@ import re
 import ssl
 import time
 from collections.abc import Sequence
+from ipaddress import ip_network
 from pathlib import Path
 
+from lakebase_operator.api.hostnames import is_address
 from lakebase_operator.api.object_storage import SecretReference
 from lakebase_operator.plan.model import ObservedSigner
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
@@ -61,6 +63,19 @@ async def sign(directory: Path, authority: str, by: Path, key: Path, extensions:
     signer = ["-CA", str(by), "-CAkey", str(key)]
     command = ["openssl", "x509", "-in", str(subject), *signer, "-preserve_dates", "-extfile", str(more)]
     return await run(command, seconds=_OPENSSL_SECONDS)
+
+
+async def for_clients_only(certificate: Path, key: Path, by: Path, by_key: Path) -> str:
+    """Returns a certificate of `lakebase ca` signed again, so that its holder cannot pose as a server under `verify-ca`.
+
+    Raises: ProgramFailed, OSError.
+    """
+    # openssl signs only a certificate that is self-signed.
+    command = ["openssl", "x509", "-in", str(certificate), "-signkey", str(key), "-clrext", "-preserve_dates"]
+    own = await run(command, seconds=_OPENSSL_SECONDS)
+    # The authorities of a rotation have the same name, and differ only in the identifier of their key.
+    extensions = "keyUsage=critical,digitalSignature\nextendedKeyUsage=clientAuth\nauthorityKeyIdentifier=keyid\n"
+    return await sign(key.parent, own, by, by_key, extensions)
 
 
 class Signer:
@@ -117,14 +132,12 @@ class Signer:
     async def sign(self, authorities: Sequence[str], hosts: Sequence[str]) -> list[str]:
         """Returns the chain from the lakebase's authorities to the signer; empty without a usable signer.
 
-        The chain is constrained to servers with these host names, so a stolen lakebase key cannot impersonate other hosts to
+        The chain is constrained to servers with these hosts, so a stolen lakebase key cannot impersonate other hosts to
         clients that trust the signer. Raises: ProgramFailed, OSError.
         """
         if not self.name or self._validated is None:
             return []
-        permitted = "".join(f"permitted;DNS:{host}," for host in hosts)
-        addresses = "excluded;IP:0.0.0.0/0.0.0.0,excluded;IP:::/::"
-        only = f"extendedKeyUsage=serverAuth\nnameConstraints=critical,{permitted}{addresses}\n"
+        only = f"extendedKeyUsage=serverAuth\nnameConstraints=critical,{_constraints(hosts)}\n"
         signed = [await sign(self._directory, each, self._certificate, self._key, only) for each in authorities]
         return [*signed, *certificates_in(self._validated[0])]
 
@@ -151,3 +164,13 @@ class Signer:
                 f"Secret {self._secret} has no key and certificate of an authority that may sign other authorities"
             )
         return ObservedSigner(begins_ms=begins * 1000, ends_ms=ends * 1000)
+
+
+def _constraints(hosts: Sequence[str]) -> str:
+    """Returns openssl's `nameConstraints`. A permitted name includes all names below it (RFC 5280), and so its wildcard."""
+    found = [f"permitted;DNS:{host.removeprefix('*.')}" for host in hosts if not is_address(host)]
+    networks = [ip_network(host) for host in hosts if is_address(host)]
+    for version, everything in ((4, "0.0.0.0/0.0.0.0"), (6, "::/::")):
+        own = [f"permitted;IP:{it.with_netmask}" for it in networks if it.version == version]
+        found += own or [f"excluded;IP:{everything}"]
+    return ",".join(found)

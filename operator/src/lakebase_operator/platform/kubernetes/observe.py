@@ -42,6 +42,7 @@ from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.stored_description import read_description
+from lakebase_operator.resources.client_tls import hostnames_of
 from lakebase_operator.resources.kubernetes.member import KIND_OF, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.network_policy import policies
@@ -238,7 +239,7 @@ class Observer:
             volume = template(spec, role, self._parts.settings.pods).volume
             if is_smaller(claim, volume) or asks_for_too_much(claim, volume):
                 return ""
-        if self._parts.authority.is_due(name, self._parts.branch) or not self._is_owned:
+        if self._parts.authority.is_due(name, self._parts.branch, hostnames_of(spec, role)) or not self._is_owned:
             return ""
         # The disruption budget depends on the number of voting safekeepers, which changes.
         if role is Role.SAFEKEEPER and not self._objects.has(self._budget):

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.addresses import join_address
+from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.admin_access import AdminAddress, Credentials
@@ -20,6 +21,7 @@ from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.tenancy import Tenancy
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
+from lakebase_operator.resources.client_tls import hostnames_of
 from lakebase_operator.resources.kubernetes.endpoints import leading_to
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
@@ -61,11 +63,12 @@ class Parts:
         """New computes that have had no pod yet, and so are not lost. The observer removes each once it sees the pod."""
         self.exits = ProcessExits()
 
-    async def certify(self, manifest: Manifest, *, kept: bool) -> None:
+    async def certify(self, manifest: Manifest, spec: ClusterSpec, *, kept: bool) -> None:
         """Makes a member's certificate where it is missing or old. Arguments and errors are those of `Authority.ensure`."""
         services = [manifest.name, *leading_to(manifest.role, self.writer.owner)]
         if self.branch is None:
-            await self.authority.ensure(manifest.cluster, manifest, services, kept=kept)
+            hostnames = hostnames_of(spec, manifest.role)
+            await self.authority.ensure(manifest.cluster, manifest, services, kept=kept, hostnames=hostnames)
         else:
             await self.authority.ensure_for_branch(manifest.cluster, manifest, services, self.branch)
 

@@ -32,7 +32,7 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.operations.sizes.step_types import SetRequests
-from lakebase_operator.plan.roles_model import DeclareRoles
+from lakebase_operator.plan.roles_model import DeclareRoles, SetClientCertificate
 from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.calls import call, outcome_of
 from lakebase_operator.platform.clients import Clients
@@ -48,6 +48,7 @@ from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.state_files import write_status
 from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
+from lakebase_operator.resources.client_tls import hostnames_of
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.postgres_metrics import METRICS_FILE
 from lakebase_operator.resources.roles import ROLES
@@ -88,6 +89,8 @@ class Applier:
                 return await declare_entries(where, entries, self._site.role_passwords.read, of_tenants)
             case PointEndpoints(endpoints):
                 await asyncio.to_thread(self._point, cluster, endpoints)
+            case SetClientCertificate():
+                await self._site.client_certificates.set(step)
             case RenewAuthority() | ResizeMember() | SetRequests():
                 # Never planned on this platform: a local lakebase keeps its certificate authority, and its members have no size.
                 pass
@@ -106,7 +109,10 @@ class Applier:
             return
         directory = self._directory.member(name)
         make_way(directory, for_others=self._postgres_group(role) is not None)
-        await self._site.authority.ensure(manifest.cluster, record.certificate, name, manifest.branch)
+        hostnames = hostnames_of(cluster.spec, role)
+        await self._site.authority.ensure(manifest.cluster, record.certificate, name, manifest.branch, hostnames)
+        if cluster.spec.needs_tls:
+            self._site.authority.share(name, self._postgres_group(role))
         await asyncio.to_thread(self._put_files, directory, manifest)
         incarnation = _incarnation(step, supervisor.wanted_member(name), supervisor.state(name))
         member = WantedMember(

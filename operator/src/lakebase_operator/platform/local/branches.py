@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from lakebase_operator.api.allowed_changes import check_branch_change
+from lakebase_operator.api.allowed_changes import check_branch_change, check_branch_settings
 from lakebase_operator.api.branch import BRANCHES_MAX, Branch
 from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.naming import pooler_service
@@ -124,6 +124,9 @@ def create_branch(
         raise NotReady(f"{name} is the name of the lakebase itself: choose another name for the branch")
     if name == pooler_service(settings.name):
         raise NotReady(f"{name} is kept for the pooler of the lakebase: choose another name for the branch")
+    # A branch that takes over from a deleted one is that branch after a reset, with the manifest that was accepted.
+    if ports is None and (problems := check_branch_settings(None, manifest.spec)):
+        raise NotReady("\n".join(problems))
     allow_branches(host)
     with locked(host.branches):
         names = branch_names(host)

@@ -1,12 +1,14 @@
 """A lakebase's development authority and its members' certificates, made by `lakebase ca` (`docs/reference/certificates.md`)."""
 
 import asyncio
+import os
+import stat
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from lakebase_operator.plan.model import Certificates
-from lakebase_operator.platform.certificate_validity import lifetime
+from lakebase_operator.platform.certificate_validity import hosts_in, lifetime
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.files import below, read_bytes, write_durably
 from lakebase_operator.platform.local.own_files import certificate_files, remove_matching
@@ -33,7 +35,7 @@ class Authority:
         It has work if a member's certificate, or the operator's, is missing or old. The authority is valid for ten years, and is
         not rotated.
         """
-        found = {name: _validity(self._files(name)[0]) for name in members}
+        found = {name: validity_of(self._files(name)[0]) for name in members}
         can_ask = (self._directory / "ca.pem").exists() and self._is_current(OPERATOR)
         due = {name for name, it in found.items() if not (can_ask and _is_usable(it, self._files(name)[1]))}
         return Certificates({name: 1000 * it[1] for name, it in found.items() if it is not None}), due
@@ -45,10 +47,11 @@ class Authority:
             for file in manifest.parent.glob("certificates/*"):
                 file.unlink()
 
-    async def ensure(self, cluster: str, role: str, name: str, branch: str = "") -> None:
+    async def ensure(self, cluster: str, role: str, name: str, branch: str = "", hostnames: Sequence[str] = ()) -> None:
         """Makes the authority, the operator's certificate and the member's where they are missing or old.
 
-        branch: the UUID that the member's certificate is confined to; empty for the whole lakebase.
+        branch: the UUID that the member's certificate is confined to; empty for the whole lakebase. hostnames: the
+        declared ones.
 
         Raises: ProgramFailed, OSError.
         """
@@ -60,7 +63,22 @@ class Authority:
             if self._lakebase_directory.cluster() != cluster:
                 write_durably(self._directory / "cluster", f"{cluster}\n")
             await self._issue("operator", OPERATOR)
-            await self._issue(role, name, branch)
+            await self._issue(role, name, branch, hostnames)
+
+    def share(self, name: str, group: int | None) -> None:
+        """Lets the group of PostgreSQL's user read a member's files, whatever the umask. Raises: OSError.
+
+        group: None if PostgreSQL runs as the files' owner.
+        """
+        certificate, key = self._files(name)
+        if group is None or (key.stat().st_gid == group and key.stat().st_mode & stat.S_IRGRP):
+            return
+        self._directory.chmod(self._directory.stat().st_mode | stat.S_IXGRP | stat.S_IXOTH)
+        for file in (self._directory / "ca.pem", certificate, key):
+            os.chown(file, -1, group)
+            file.chmod(file.stat().st_mode | stat.S_IRGRP)
+        # The agent reloads PostgreSQL when the certificate changes, and may have done so before the key was readable.
+        certificate.touch()
 
     def _files(self, name: str) -> tuple[Path, Path]:
         """Returns the certificate and the key of a member or the operator."""
@@ -69,10 +87,12 @@ class Authority:
 
     def _is_current(self, name: str) -> bool:
         certificate, key = self._files(name)
-        return _is_usable(_validity(certificate), key)
+        return _is_usable(validity_of(certificate), key)
 
-    async def _issue(self, role: str, name: str, branch: str = "") -> None:
-        if self._is_current(name):
+    async def _issue(self, role: str, name: str, branch: str = "", hostnames: Sequence[str] = ()) -> None:
+        own = [self._lakebase_directory.where(name).host, self._loopback, "localhost"]
+        hosts = dict.fromkeys([*own, *hostnames])
+        if self._is_current(name) and hosts_in(self._files(name)[0].read_text()) - {*own} == hosts.keys() - own:
             return
         key = self._directory / "ca.key"
         if not key.exists():
@@ -82,7 +102,6 @@ class Authority:
                 f"{key} is missing, and certificates are due: put it back. If it is lost, stop the lakebase, and remove "
                 f"{self._directory / 'ca.pem'}: the next `up` makes another authority"
             )
-        hosts = dict.fromkeys([self._lakebase_directory.where(name).host, self._loopback, "localhost"])
         named = [argument for host in hosts for argument in ("--host", host)]
         await self._ca("issue", "--role", role, "--name", name, *named, *(["--branch", branch] if branch else []))
         # A branch's files lie apart, so that its computes can be kept from all other keys.
@@ -98,7 +117,7 @@ def _is_usable(validity: tuple[int, int] | None, key: Path) -> bool:
     return validity is not None and key.exists() and validity[0] <= time.time() < validity[1]
 
 
-def _validity(certificate: Path) -> tuple[int, int] | None:
+def validity_of(certificate: Path) -> tuple[int, int] | None:
     """Returns when a certificate becomes valid and when it is due for renewal (half-way to expiry), in Unix seconds.
 
     None without the file; a damaged certificate is always due. Members reload a renewed certificate within a second.

@@ -78,7 +78,7 @@ class Observer:
         return replace(
             polled,
             members=self._members(roles, due),
-            certificates=certificates,
+            certificates=replace(certificates, clients=self._site.client_certificates.seen()),
             jobs={} if branch else self._jobs.seen(),
             password_versions=None if branch else self._site.role_passwords.versions(cluster.spec),
             tenants=None if branch else self._site.databases.tenants(),

@@ -69,6 +69,7 @@ def _own_names_below(directory: Directory) -> dict[Path, str]:
     member = _members(settings.name)
     branches = [re.escape(it.parent.name) for it in root.glob("branches/*/branch.json")]
     disks = [re.escape(it.parent.name) for it in root.glob("volumes/*/identity") if owner_of(it.parent.name)]
+    certified = [re.escape(it.parent.name) for it in root.glob("secrets/*-client-cert/.issued")]
     found = {
         root / "branches": "|".join([r"\.new", r"\.removed", *branches]),
         root / "certificates": f"cluster|{certificate_files(settings.name)}",
@@ -77,7 +78,7 @@ def _own_names_below(directory: Directory) -> dict[Path, str]:
         root / "logs": r"(supervisor|operator|forwarder)\.log(\.1)?",
         root / "members": member,
         root / "objects": cluster,
-        root / "secrets": r"(app|superuser)\.json|roles|databases",
+        root / "secrets": "|".join([r"(app|superuser)\.json|roles|databases", *certified]),
         root / "store": r"(status|request)\.(json|lock)",
         root / "supervisor": r"wanted|states|supervisor\.lock|(supervisor|operator|branches)\.wake",
         root / "volumes": "|".join([member, r"\..+\.lost", *disks]),

@@ -16,6 +16,7 @@ from lakebase_operator.naming import page_server, pooler, safekeeper
 from lakebase_operator.platform.admin_access import AdminAddress, Credentials
 from lakebase_operator.platform.local.backup_store import STORAGE_VARIABLES, backup_directories
 from lakebase_operator.platform.local.certificates import OPERATOR, Authority
+from lakebase_operator.platform.local.client_certificates import ClientCertificates
 from lakebase_operator.platform.local.confinement import Confinement
 from lakebase_operator.platform.local.database_files import DatabaseFiles
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory, Settings, owner_of
@@ -52,6 +53,7 @@ class LocalSite:
         self.postgres_parameters: Mapping[str, str] = {}
         self.object_storage_url = settings.object_storage_url
         self.authority = Authority(directory, settings, issuing)
+        self.client_certificates = ClientCertificates(directory, settings)
         self.passwords = Passwords(directory.secrets)
         self.role_passwords = RolePasswords(directory.secrets)
         self.databases = DatabaseFiles(directory.secrets)

@@ -1,7 +1,7 @@
 """The objects beside a member's pod: its Service, ConfigMap, certificate Secret, disruption budget and custom resource."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import cast
 
 from lakebase_operator import naming
@@ -50,13 +50,22 @@ def configuration(manifest: Manifest, owner: Owner) -> Object:
     return new_object("ConfigMap", _metadata(manifest, owner, notes=annotations), data=dict(manifest.files))
 
 
-def secret(manifest: Manifest, owner: Owner, files: Mapping[str, str], renew_after: int, issuer: str) -> Object:
+def secret(
+    manifest: Manifest,
+    owner: Owner,
+    files: Mapping[str, str],
+    renew_after: int,
+    issuer: str,
+    hostnames: Sequence[str] = (),
+) -> Object:
     """Returns the Secret with the member's certificate.
 
     files: `tls.crt`, `tls.key`, `ca.crt`; renew_after: Unix seconds; issuer: see `ANNOTATION_ISSUER`.
     """
     name = certificate(manifest.name)
     notes = {naming.ANNOTATION_RENEW: str(renew_after), naming.ANNOTATION_ISSUER: issuer}
+    if hostnames:
+        notes[naming.ANNOTATION_HOSTNAMES] = " ".join(hostnames)
     meta = _metadata(manifest, owner, name, notes)
     return new_object("Secret", meta, type="kubernetes.io/tls", stringData=dict(files))
 
