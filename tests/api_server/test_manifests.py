@@ -375,3 +375,19 @@ def test_what_is_applied_again_changes_nothing(declared: Lakebase) -> None:
     ]
     assert {str(first["kind"]) for first, _ in applied} >= {"Service", "ConfigMap", "Safekeeper", "NetworkPolicy"}
     assert changed == []
+
+
+def test_overridden_setting_is_refused_in_a_new_manifest_and_when_it_is_added(namespace: Namespace) -> None:
+    """The rule is on the name: a manifest that has it, as one from an earlier release may, can be changed at will."""
+
+    def apply(name: str, parameters: str) -> None:
+        spec = f"{{objectStorage: {{url: s3://lakebase/{name}}}, postgres: {{parameters: {parameters}}}}}"
+        head = f"apiVersion: lakebase.dev/v1alpha1\nkind: LakebaseCluster\nmetadata: {{name: {name}}}"
+        namespace.kubectl("apply", "-f", "-", text=f"{head}\nspec: {spec}")
+
+    with pytest.raises(CommandFailed, match="ssl_cert_file is set by Lakebase"):
+        apply("overriding", "{ssl_cert_file: /mine.crt}")
+    apply("overriding", "{ssl: 'on'}")
+    apply("overriding", "{ssl: 'off', work_mem: 5MB}")
+    with pytest.raises(CommandFailed, match="wal_log_hints is set by Lakebase"):
+        apply("overriding", "{ssl: 'off', wal_log_hints: 'off'}")

@@ -43,7 +43,7 @@ from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap,
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores, SetMain
 from lakebase_operator.plan.operations.sizes.step_types import SetRequests
 from lakebase_operator.plan.reports import ComputeRole
-from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, label
+from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, SetClientCertificate, label
 from lakebase_operator.resources.site import Role
 
 Answer = FenceReply | DemoteReply | FoundMoment | BranchList | SavedRestores | DatabaseReply | RolesReply | None
@@ -96,7 +96,7 @@ class Steps:
                 | SetMain()
             ):
                 return self._call_page_server(step, now)
-            case RenewAuthority():
+            case RenewAuthority() | SetClientCertificate():
                 # The simulation has no certificates.
                 raise Refused("no_authority")
             case _:

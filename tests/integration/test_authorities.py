@@ -19,11 +19,13 @@ from lakebase_operator import naming
 from lakebase_operator.api.object_storage import SecretReference
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.plan.model import EnsureMember, Result
+from lakebase_operator.plan.roles_model import SetClientCertificate
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.certificates import Authority, next_change
 from lakebase_operator.platform.kubernetes.cross_signing import lifetime
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
+from lakebase_operator.resources.client_tls import common_name
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import PodSite
@@ -107,6 +109,12 @@ def constraints_of(authority: Path) -> str:
     """The constraints that an authority sets for certificates below it."""
     command = ["openssl", "x509", "-in", str(authority), "-noout", "-ext", "basicConstraints"]
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+
+def subject_of(shown: Path) -> str:
+    """The subject of a certificate, as PostgreSQL spells it for `pg_ident.conf`."""
+    command = ["openssl", "x509", "-in", str(shown), "-noout", "-subject", "-nameopt", "RFC2253"]
+    return subprocess.check_output(command, text=True).strip().removeprefix("subject=")
 
 
 def is_trusted(shown: Path, trusted: Path) -> bool:
@@ -236,6 +244,64 @@ def test_a_company_authority_is_checked_before_the_lakebase_has_its_own(tmp_path
             signer = found.authority.seen(()).signer
             assert signer is not None
             assert ("Secret company" in signer.problem) == (key != "its own")
+
+    asyncio.run(whole())
+
+
+def test_a_companys_authority_vouches_for_the_declared_hostnames(tmp_path: Path) -> None:
+    """The constraint on the lakebase's authority follows the manifest, with wildcards and with addresses of both families."""
+    hostnames = ("*.db.example.com", "192.0.2.7", "2001:db8::7", "sql.example.org")
+
+    async def whole() -> None:
+        async with scene(tmp_path) as found:
+            await found.authority.load(COMPANY)
+            found.store.write(f"{SECRETS}/company", {"kind": "Secret", "data": company(tmp_path), "metadata": {}})
+            shown, _ = await found.issue()
+            assert found.authority.is_due(MEMBER.name, hostnames=hostnames)
+
+            await found.authority.ensure(CLUSTER, MEMBER, [MEMBER.name], kept=True, hostnames=hostnames)
+
+            assert [found.authority.is_due(MEMBER.name, hostnames=it) for it in (hostnames, ())] == [False, True]
+            shown.write_text(found.content(certificate(MEMBER.name))["tls.crt"])
+            chain = ["-CAfile", tmp_path / "company.pem", "-untrusted", shown, "-purpose", "sslserver"]
+            for host in ("eu.db.example.com", "sql.example.org", HOST):
+                assert openssl("verify", *chain, "-verify_hostname", host, shown)
+            for address in hostnames[1:3]:
+                assert openssl("verify", *chain, "-verify_ip", address, shown)
+            assert openssl("verify", *chain, issued_by_a_thief(tmp_path, "sql.example.org"))
+            for host in ("www.example.com", "192.0.2.8", "2001:db8::8"):
+                assert not openssl("verify", *chain, issued_by_a_thief(tmp_path, host))
+
+    asyncio.run(whole())
+
+
+def test_a_roles_certificate_follows_the_authority_and_is_no_servers(tmp_path: Path) -> None:
+    """Computes get the authorities of a rotation one by one, so the next certificate must also suit those that lag."""
+    name = naming.client_certificate("demo", "shop")
+
+    async def whole() -> None:
+        async with scene(tmp_path) as found:
+            _, trusted = await found.issue()
+            for _ in ("the first authority", "another one takes over", "the old one is forgotten"):
+                assert not found.authority.seen(()).clients.get("shop")
+                await found.authority.set_client(SetClientCertificate("shop", is_wanted=True))
+
+                assert found.authority.seen(()).clients["shop"] > 0
+                data, shown = cast("dict[str, str]", found.store.objects[f"{SECRETS}/{name}"]["data"]), tmp_path / "crt"
+                assert data.keys() == {"ca.crt", "tls.crt", "tls.key", "tls.p12"}
+                shown.write_bytes(base64.b64decode(data["tls.crt"]))
+                assert subject_of(shown) == f"CN={common_name('shop')},OU=client,O={CLUSTER}"
+                before, (_, trusted) = trusted, await found.issue()
+                for authorities in (before, trusted):
+                    chain = ["-CAfile", authorities, "-untrusted", shown, shown]
+                    assert [openssl("verify", "-purpose", it, *chain) for it in ("sslclient", "sslserver")] == [
+                        True,
+                        False,
+                    ]
+                await found.renew()
+
+            await found.authority.set_client(SetClientCertificate("shop", is_wanted=False))
+            assert f"{SECRETS}/{name}" not in found.store.objects
 
     asyncio.run(whole())
 

@@ -33,8 +33,7 @@ def lakebase(former_directory: Path) -> Iterator[LocalLakebase]:
         "external_pid_file": str(former_directory / "former.pid"),
     }
     former = StockServer.create(former_directory, base_backup(), settings=settings)
-    parameters = {**LOGICAL, "synchronized_standby_slots": "declared"}
-    with LocalLakebase(replicas=1, parameters=parameters, up=False) as lakebase:
+    with LocalLakebase(replicas=1, parameters=LOGICAL, up=False) as lakebase:
         source = {"from": {"path": str(former.data)}, "database": "app", "owner": "app"}
         lakebase.change(bootstrap={"import": source}, roles=[{"name": "app", "login": True, "replication": True}])
         lakebase.up()
@@ -47,7 +46,7 @@ def test_settings_for_the_standbys_of_a_former_server_have_no_effect(
 ) -> None:
     """Regression: a slot with `failover` waited for ever for a physical slot that had ended with its compute.
 
-    The setting comes by the import, the manifest and `ALTER SYSTEM`. The former server's file for its process id was overwritten,
+    The setting comes by the import and by `ALTER SYSTEM`. The former server's file for its process id was overwritten,
     and a replica logged without end that it cannot synchronize slots.
     """
     with lakebase.connect() as connection, as_superuser(lakebase) as superuser:

@@ -18,7 +18,7 @@ BRANCHES = {
     "kubernetes/apply_endpoints.py": 6,
     "kubernetes/apply_members.py": 43,
     "kubernetes/apply_objects.py": 27,
-    "local/apply.py": 29,
+    "local/apply.py": 30,
 }
 """Before raising a number, check the new branch: it may ask how far a step has got, or handle an error. A branch that chooses
 what happens to a member belongs in `plan/`, as a step or a field of one."""
