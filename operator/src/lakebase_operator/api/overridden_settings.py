@@ -53,6 +53,11 @@ def check_added(before: Mapping[str, str], after: Mapping[str, str]) -> list[str
     return [f"spec.postgres.parameters: {message}" for name, message in after.items() if name not in before]
 
 
+def without_overridden(parameters: Mapping[str, str]) -> dict[str, str]:
+    """Returns the settings that the API server also accepts in a new resource. The others have no effect on Kubernetes."""
+    return {name: value for name, value in parameters.items() if name not in BY_TLS and name not in BY_AGENT}
+
+
 def rules_against_adding() -> list[JsonDict]:
     """Returns `check_added` as rules for the API server. With `optionalOldSelf` they also apply to a new resource."""
     return [

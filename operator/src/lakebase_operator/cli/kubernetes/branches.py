@@ -8,6 +8,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.api.manifest import ManifestError, parse_branch
+from lakebase_operator.api.overridden_settings import without_overridden
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.session import Session
@@ -138,6 +139,10 @@ class KubernetesBranches:
         notes = {key: it for key, it in annotations(before).items() if not key.startswith(f"{naming.API_GROUP}/")}
         notes |= branch.metadata.annotations
         owners = metadata(before).get("ownerReferences", [])
+        # To the API server this is a new Branch, which may not have a setting that an earlier release accepted.
+        if (kept := without_overridden(branch.spec.postgres.parameters)) != branch.spec.postgres.parameters:
+            postgres = branch.spec.postgres.model_copy(update={"parameters": kept})
+            branch = branch.model_copy(update={"spec": branch.spec.model_copy(update={"postgres": postgres})})
         made = self._create(branch, {"labels": labels(before), "annotations": notes, "ownerReferences": owners})
         # The operator reads them only when PostgreSQL runs, seconds later.
         owner = Owner(name, self._namespace, str(metadata(made)["uid"]), host=branch.spec.cluster)
