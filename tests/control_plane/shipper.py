@@ -3,7 +3,7 @@
 import json
 import tomllib
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Self
 
 from control_plane.acceptor import Acceptor
@@ -15,6 +15,7 @@ from lakebase_operator.plan.operations.standby.step_types import (
     STANDBY_JOB,
     CancelEndJob,
     EndStreamJob,
+    LoginsReply,
     SealJob,
     StandbyVerificationJob,
     StreamJob,
@@ -43,6 +44,8 @@ class Stream:
     is_read_only: bool = False
     is_ended: bool = False
     handover: int = 0
+    logins: LoginsReply = field(default_factory=LoginsReply)
+    """How a standby's logins differ from those in the data."""
 
     def carry_out(self, step: StreamJob) -> ObservedJob:
         """Runs a standby's job to its end."""

@@ -42,11 +42,22 @@ from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores, SetMain
 from lakebase_operator.plan.operations.sizes.step_types import SetRequests
+from lakebase_operator.plan.operations.standby.step_types import CompareLogins, LoginsReply
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, SetClientCertificate, label
 from lakebase_operator.resources.site import Role
 
-Answer = FenceReply | DemoteReply | FoundMoment | BranchList | SavedRestores | DatabaseReply | RolesReply | None
+Answer = (
+    FenceReply
+    | DemoteReply
+    | FoundMoment
+    | BranchList
+    | SavedRestores
+    | DatabaseReply
+    | RolesReply
+    | LoginsReply
+    | None
+)
 
 
 class Steps:
@@ -78,6 +89,8 @@ class Steps:
                 self.rules.judge_route(loop, endpoints)
             case ImportJob() | RunJob() | RemoveJob():
                 self.jobs.carry_out(step, now)
+            case CompareLogins():
+                return self.members.stream.logins
             case SetRoute() | CloseBranchPorts() | PausePooler() | ResumePooler():
                 self._call_proxy(loop, step, now)
             case CreateLog() | Fence() | SetMembership() | ForgetShard() | DeleteLog() | SetDefaultLog():
@@ -191,7 +204,9 @@ class Steps:
             case DeclareRoles():
                 moving = {it.database for it in self.storage.data[agent.branch].migrations}
                 refused = [it for it in step.entries if isinstance(it, DeclaredDatabase) and it.name in moving]
-                return RolesReply({label(it): "it has a migration" for it in refused})
+                kept = step.keeps_passwords.intersection(self.members.stream.logins.differing)
+                problems = {f"role {name}": "it keeps the source's password" for name in kept}
+                return RolesReply(problems | {label(it): "it has a migration" for it in refused})
             case ReadRestores():
                 return SavedRestores(self.storage.data[agent.branch].restores)
             case SaveRestores():

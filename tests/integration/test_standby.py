@@ -10,6 +10,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_testing.clients import Inserters, stored_ids
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.regions import acknowledged_before, reported_moment, start_streaming
@@ -27,6 +28,8 @@ def test_standby_has_all_commits_up_to_the_reported_moment_and_the_source_fences
             west.change(standby={"from": url, "prove": "never"})
             assert "standby: no server runs" in west.up().stdout
             shutil.copytree(east.directory.secrets, west.directory.secrets, dirs_exist_ok=True)
+            outdated = west.directory.secrets / "app.json"
+            outdated.write_text(outdated.read_text().replace(str(conninfo_to_dict(dsn)["password"]), "outdated"))
             assert re.search(r"stream +file://\S+ is \d\.\d s behind", east.command("status").stdout)
             assert re.search(r"is a standby.*was \d+\.\d s behind", west.command("status").stdout, re.DOTALL)
             wait_for("200 ids", lambda: inserters.count() >= 200)
@@ -35,10 +38,11 @@ def test_standby_has_all_commits_up_to_the_reported_moment_and_the_source_fences
 
         said = west.command("promote", "--yes").stdout
 
-        assert "new password" not in said
-        complete_at = reported_moment(said)
+        assert "app keeps the source's password" in said
+        complete_at, login = reported_moment(said), Passwords(west.directory.secrets).application()
+        assert login is not None
         promised = acknowledged_before(inserters, complete_at)
-        with psycopg.connect(make_conninfo(west.dsn(), password=conninfo_to_dict(dsn)["password"])) as connection:
+        with psycopg.connect(make_conninfo(dsn, host=login.host, port=login.port)) as connection:
             assert set() < promised <= stored_ids(connection)
             connection.execute("create table written_in_the_west ()")
         assert killed_at - complete_at < 5
@@ -70,6 +74,7 @@ def test_standby_verifies_the_stream_and_takes_over_from_a_sleeping_source(tmp_p
         west.up()
         verified = west.wait_status("the verification", lambda it: it.standby and it.standby.verification_ms, 240)
         assert verified.holds("Ready"), verified.summary
+        assert "no password is stored here for app" in west.command("status", check=False).stdout
         assert "new password" in west.command("promote", "--dry-run").stdout
         assert "--yes" in west.command("promote", check=False).stderr
         west.command("promote", "--yes")

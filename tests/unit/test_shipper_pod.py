@@ -53,8 +53,8 @@ def test_pod_is_placed_like_the_page_servers_without_their_containers() -> None:
 
 
 @pytest.mark.parametrize("stream", [False, True])
-def test_refused_pod_has_an_earlier_one_only_if_there_was_a_stream(stream: bool) -> None:
-    """Any other would have the keys and the endpoint of the lakebase's own store."""
+def test_refused_pod_has_an_earlier_one_only_if_there_was_a_stream_to_that_bucket(stream: bool) -> None:
+    """Any other would have the keys and the endpoint of another store."""
     spec = {"objectStorage": OWN, "backup": {"to": {"url": "s3://west/demo"}, "stream": stream}}
     found: dict[str, object] = {
         "apiVersion": demo().api_version,
@@ -64,9 +64,12 @@ def test_refused_pod_has_an_earlier_one_only_if_there_was_a_stream(stream: bool)
         "status": {"acceptedSpec": spec},
     }
 
-    templates = PreviousSpec(found, Defaults("engine")).templates
+    previous = PreviousSpec(found, Defaults("engine"))
 
-    assert (Role.COMPUTE in templates, Role.SHIPPER in templates) == (True, stream)
+    previous.update(declared({"credentials": {"secretName": "new-keys"}})[0], None, ())
+    assert (Role.COMPUTE in previous.templates, Role.SHIPPER in previous.templates) == (True, stream)
+    previous.update(declared({"url": "s3://north/demo"})[0], None, ())
+    assert Role.SHIPPER not in previous.templates
 
 
 @pytest.mark.parametrize("prefix", ["", "BACKUP_"])

@@ -10,6 +10,7 @@ from lakebase_operator.api.backup_status import BackupStatus
 from lakebase_operator.api.branch_status import BranchState, RestoreKind
 from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.status import ClusterStatus, FailoverCause
+from lakebase_operator.api.stream import StandbyStatus
 from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
 from lakebase_operator.plan.model import Observed, Outcome, Plan, Result, Step
 from lakebase_operator.plan.reports import ComputeRole
@@ -99,6 +100,8 @@ class Metrics:
         self._backup_vanished = gauge("backup_vanished_timestamp_seconds", "When backups were last found to be gone")
         self._backup_bytes = gauge("backup_bytes", "Layers that the last backup needs")
         self._borrowed = gauge("borrowed_bytes", "Layers that a restored lakebase has yet to copy from its backup")
+        self._standby_lag = gauge("standby_lag_seconds", "How far a standby's stream was behind at its last look")
+        self._unprotected = gauge("standby_unprotected_seconds", "Time since a promotion, until the first backup")
         self._migration_age = gauge("migration_age_seconds", "Age of the oldest migration")
         self._migration_stalled = gauge(
             "migration_stalled_seconds", "Longest time that a source's WAL has not been taken"
@@ -173,6 +176,7 @@ class Metrics:
         self._restore.set(status.restore is not None)
         self._show_backups(status.backup or _NO_BACKUPS, observed.now_ms)
         self._borrowed.set(status.borrowing.bytes if status.borrowing is not None else 0)
+        self._show_standby(status, observed.now_ms)
         self._show_migrations(status.migrations or (), observed.now_ms)
         if self._previous is not None:
             self._count_failover(self._previous, status)
@@ -188,6 +192,13 @@ class Metrics:
         self._backup_complete.set(backup.complete_ms / 1000)
         self._backup_vanished.set(backup.vanished_ms / 1000)
         self._backup_bytes.set(backup.last.bytes if backup.last is not None else 0)
+
+    def _show_standby(self, status: ClusterStatus, now_ms: int) -> None:
+        state = status.standby or StandbyStatus(source="")
+        complete_ms = state.reach.complete_ms if state.reach is not None and not state.seal else 0
+        self._standby_lag.set(max(0, state.looked_ms - complete_ms) / 1000 if complete_ms else 0)
+        is_unprotected = state.sealed_ms and not (status.backup and status.backup.last) and not status.sealed_by
+        self._unprotected.set(max(0, now_ms - state.sealed_ms) / 1000 if is_unprotected else 0)
 
     def _show_migrations(self, migrations: Sequence[MigrationStatus], now_ms: int) -> None:
         self._migration_age.set(max([0, *(now_ms - it.started_ms for it in migrations)]) / 1000)

@@ -869,6 +869,32 @@ spec:
       annotations:
         summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the stream of its WAL lags, has a gap, or is sealed'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasestreambehind
+    - alert: LakebaseSealedButWritable
+      expr: |-
+        max by (namespace, cluster) (lakebase_shipper_sealed) == 1
+        and max by (namespace, cluster) (lakebase_operator_condition{type="Fenced"}) == 0
+      for: 1m
+      labels:
+        severity: critical
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: a standby has taken over, and this lakebase is not fenced'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasesealedbutwritable
+    - alert: LakebaseStandbyLoginsDiffer
+      expr: max by (namespace, cluster) (lakebase_operator_condition{type="LoginsMatch"}) == 0
+      for: 1h
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the standby lacks passwords or the authority of its source'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasestandbyloginsdiffer
+    - alert: LakebasePromotedWithoutBackup
+      expr: max by (namespace, cluster) (lakebase_operator_standby_unprotected_seconds) > 0
+      for: 1h
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: it has had no backup since its promotion'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasepromotedwithoutbackup
     - alert: LakebasePoolersAway
       expr: |-
         max by (namespace, cluster) (lakebase_operator_condition{type="Pooler"}) == 0

@@ -376,11 +376,13 @@ def test_psql_explains_that_a_declared_role_has_no_password_yet(scene: Scene) ->
     assert "has no password yet" in scene.type("psql", "--user clerk", 1)
 
 
-def test_promote_says_that_the_stored_passwords_replace_those_of_the_source(scene: Scene) -> None:
-    """An outdated copy locks the application out."""
-    play_standby(scene)
+def test_promote_and_handover_name_the_logins_and_slots_that_would_not_move(scene: Scene) -> None:
+    """Before they ask."""
+    play_standby(scene, comparedMs=3400, loginProblem="no password is stored here for clerk")
+    assert "for clerk" in scene.type("promote", "--dry-run")
 
-    assert "even if the source has newer ones" in scene.type("promote", "--dry-run")
+    scene.write(stream=STORE, slots=[{"name": "orders"}])
+    assert "new copy: orders" in scene.type("handover", "", 1)
 
 
 def test_dsn_has_the_password_and_the_database_of_a_role(scene: Scene) -> None:
@@ -536,10 +538,10 @@ def redeclare(scene: Scene, **spec: object) -> None:
     scene.api.write(f"{SHOP}/lakebaseclusters/demo", {"metadata": {}, "spec": document["spec"]})
 
 
-def play_standby(scene: Scene) -> None:
+def play_standby(scene: Scene, **more: object) -> None:
     """Has the operator look at the stream, and then promote."""
     redeclare(scene, standby={"from": "s3://west/demo"})
-    state: Object = {"source": "s3://west/demo", "lookedMs": 3400, "reach": {"completeMs": 2000}}
+    state: Object = {"source": "s3://west/demo", "lookedMs": 3400, "reach": {"completeMs": 2000}, **more}
     waiting: Object = {"phase": "Standby", "identity": None, "standby": state}
     promoted: Object = {"standby": state, "conditions": [{"type": "Ready", "status": "True", "reason": "Ready"}]}
     scene.write(**waiting)

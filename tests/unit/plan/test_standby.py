@@ -5,23 +5,37 @@ from dataclasses import replace
 import pytest
 
 from control_plane.clusters import demo
+from control_plane.scenes import look
 from control_plane.world import World
 from lakebase_operator.api.bootstrap import Standby
 from lakebase_operator.api.manifest import ManifestError, parse_cluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import PLANNED
+from lakebase_operator.plan.branch.roles import RETRY_MS
 from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.core.requests import REQUEST_MS_MAX
-from lakebase_operator.plan.model import DeclareDatabase, JobState, Observed, ObservedJob, RequestKind, Stored
+from lakebase_operator.plan.model import (
+    DeclareDatabase,
+    EnsureMember,
+    JobState,
+    Observed,
+    ObservedJob,
+    RequestKind,
+    Step,
+    Stored,
+)
 from lakebase_operator.plan.operations.standby.identity import is_promoted_from, promoted_uuid
 from lakebase_operator.plan.operations.standby.step_types import (
     STANDBY_JOB,
+    LoginsReply,
     SealJob,
     StandbyVerificationJob,
     StreamLookJob,
 )
 from lakebase_operator.plan.operations.standby.waiting import FIRST_LOOK_MS_MAX, LOOK_MS, VERIFICATION_RETRY_MS
 from lakebase_operator.plan.planner import plan
+from lakebase_operator.plan.roles_model import DeclareRoles
+from lakebase_operator.resources.site import Role
 
 STANDBY = {"from": "s3://west/demo"}
 OTHER = "00000000-0000-4000-8000-00000000beef"
@@ -94,6 +108,68 @@ def test_failed_verification_is_reported_and_repeated() -> None:
     assert world.status.holds("Ready")
 
 
+def test_logins_that_differ_are_named_until_they_are_corrected() -> None:
+    """The source may have had the same change, so a new difference is verified at once, but only once."""
+    world = waiting()
+    assert world.status.holds("LoginsMatch")
+
+    world.members.stream.logins = LoginsReply(missing=("postgres",), differing=("clerk",), has_other_authority=True)
+    steps: list[Step] = []
+    for _ in range(3):
+        world.now += LOOK_MS
+        steps += world.rounds(15)
+
+    assert sum(isinstance(step, StandbyVerificationJob) for step in steps) == 1
+    found = world.status.reason("LoginsDiffer")
+    assert found is not None
+    assert all(word in found.message for word in ("postgres", "clerk", "certificateAuthority"))
+    assert world.status.holds("Ready")
+
+    world.members.stream.logins = LoginsReply()
+    world.now += LOOK_MS
+    assert not any(isinstance(step, StandbyVerificationJob) for step in world.rounds(15))
+    assert world.status.holds("LoginsMatch")
+
+
+def test_outdated_secret_of_a_role_replaces_no_password_until_it_is_changed() -> None:
+    """Neither a retry nor a new operator may apply it."""
+    world = World(demo(standby=STANDBY, roles=[{"name": "clerk", "passwordSecret": {"name": "clerk"}}]))
+    world.members.stream.complete_ms, world.members.stream.logins = world.now, LoginsReply(differing=("clerk",))
+    world.rounds(10)
+    world.ask(RequestKind.PROMOTE)
+    world.until("serving", lambda: world.status.holds("Available"))
+    world.operators[0].crash()
+    world.now += RETRY_MS[-1]
+
+    again = [step.keeps_passwords for step in world.rounds(20) if isinstance(step, DeclareRoles)]
+
+    assert set(again) == {frozenset({"clerk"})}
+    assert world.status.reason("EntryFailed")
+    seen, record = look(world), next(iter(world.status.entries or ()))
+    stored = Stored(world.status.but(entries=(record.but(password_version="1"),)), "1")
+    steps = plan(world.cluster, replace(seen, stored=stored, outcomes=(), password_versions={"clerk": "2"})).steps
+    assert [step.keeps_passwords for step in steps if isinstance(step, DeclareRoles)] == [frozenset()]
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_only_a_promotion_that_may_have_lost_commits_stops_subscriptions_and_restarts(is_planned: bool) -> None:
+    """A subscription would skip what the source has confirmed. Stopping it first costs a restart, for which writes wait."""
+    world = World(demo(standby=STANDBY, compute={"replicas": 0}))
+    world.members.stream.is_ended = is_planned
+    world.rounds(10)
+    world.ask(RequestKind.PROMOTE, PLANNED if is_planned else "")
+
+    steps = world.rounds(100)
+
+    starts = [it.first_start for it in steps if isinstance(it, DeclareDatabase)]
+    assert {start and start.keeps_subscriptions for start in starts} == {is_planned}
+    computes = {
+        it.manifest.revision for it in steps if isinstance(it, EnsureMember) and it.manifest.role is Role.COMPUTE
+    }
+    assert (len(computes), world.status.holds("Available")) == (1 if is_planned else 2, True)
+    assert world.status.reason("NoBackupYet")
+
+
 def test_promotion_seals_before_anything_starts_and_keeps_passwords_and_jobs() -> None:
     """A restore that began earlier would miss the commits up to the seal."""
     world = waiting()
@@ -103,7 +179,7 @@ def test_promotion_seals_before_anything_starts_and_keeps_passwords_and_jobs() -
 
     starts = [step.first_start for step in world.rounds(100) if isinstance(step, DeclareDatabase)]
 
-    assert {start and (start.kind, start.without_password) for start in starts} == {(StartKind.RESTORE, ())}
+    assert {start and (start.kind, start.without_password) for start in starts} == {(StartKind.PROMOTION, ())}
     assert_promoted(world)
 
 
@@ -241,11 +317,23 @@ def test_promoted_standby_needs_neither_members_nor_the_stream_after_a_lost_stat
     assert (bool(state.seal), state.cluster) == (True, world.storage.cluster)
 
 
+def test_new_resource_waits_for_the_stream_before_it_adopts_the_data_of_a_promotion() -> None:
+    """Regression: the third move has the manifest of the first, and started that one's data if its first look failed."""
+    world = promoted()
+    metadata = world.cluster.metadata.model_copy(update={"uid": OTHER})
+    world.cluster, world.members.stream.is_away = world.cluster.model_copy(update={"metadata": metadata}), True
+
+    world.reset_status(world.host, ClusterStatus())
+    world.rounds(10)
+
+    assert (world.status.phase, world.status.identity) == ("Standby", None)
+
+
 def test_uuid_of_a_promotion_names_its_stream() -> None:
     """Promoted lakebases rely on the mark, so it must never change."""
     declared = Standby.model_validate(STANDBY)
     cluster = promoted_uuid(declared, "resource", "request")
 
-    assert cluster == "cdb54589-323a-8ced-8bbc-3b7d0d0933e9"
+    assert cluster == "5de95319-323a-8ced-8bbc-3b7d0d0933e9"
     assert is_promoted_from(declared, cluster)
     assert not is_promoted_from(declared.model_copy(update={"of": OTHER}), cluster)

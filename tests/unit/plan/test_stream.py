@@ -1,16 +1,29 @@
 """The shipper of `backup.stream`, and the fence after a seal, in the simulated world."""
 
+from dataclasses import replace
+
 import pytest
 
-from control_plane.scenes import serving
+from control_plane.scenes import look, serving
 from control_plane.world import World
+from lakebase_operator.api.roles import Ensure
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HandoverPhase
 from lakebase_operator.plan.core.seal import RETURN_MS_MAX
-from lakebase_operator.plan.model import EnsureMember, JobState, ObservedJob, RequestKind, WriteStatus
+from lakebase_operator.plan.model import (
+    Certificates,
+    EnsureMember,
+    JobState,
+    ObservedJob,
+    ObservedSigner,
+    RemoveMember,
+    RequestKind,
+    WriteStatus,
+)
 from lakebase_operator.plan.operations.standby.shipping import BACKUP_PAUSE_MS
 from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, EndStreamJob
 from lakebase_operator.plan.planner import plan
+from lakebase_operator.plan.roles_model import AuthorityNote, DeclareRoles
 
 BACKUP = {"to": {"url": "s3://west/demo"}, "prove": "never"}
 STREAM = {**BACKUP, "stream": True}
@@ -290,6 +303,68 @@ def test_restore_admits_clients_only_after_the_old_shipper_has_stopped() -> None
         is_old_running = world.members.shippers.get(SHIPPER) is old
         assert not any(isinstance(it, EnsureMember) and it.manifest.name == SHIPPER and it.restarts for it in steps)
         assert world.status.restore is not None or not is_old_running
+
+
+def test_paused_lakebase_says_that_it_writes_behind_a_seal() -> None:
+    """Regression: its condition said that it accepted no writes."""
+    world = streaming()
+    world.declare(paused=True)
+    world.members.stream.sealed_by = WEST
+    world.until("said", lambda: world.status.reason("SealedButPaused"))
+
+    world.declare(paused=False)
+
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+    assert_stays_fenced(world)
+
+
+def test_shipper_of_an_earlier_bucket_is_removed_and_not_restarted() -> None:
+    """If its next pod is refused, it would go on, and its reports would pass for those of the new stream."""
+    world = streaming()
+
+    world.declare(backup={**STREAM, "to": {"url": "s3://north/demo"}})
+    steps = world.rounds(20)
+
+    assert RemoveMember(SHIPPER, volume=True) in steps
+    assert {it.restarts for it in steps if isinstance(it, EnsureMember) and it.manifest.name == SHIPPER} == {False}
+
+
+def test_source_notes_its_authority_in_the_database_only_with_a_stream() -> None:
+    """A standby reads it there. Other lakebases must keep their status."""
+    for backup, notes in ((BACKUP, []), (STREAM, [AuthorityNote(Ensure.PRESENT, "ab")])):
+        world = serving(backup=backup, certificateAuthority={"secretName": "company"})
+        seen = look(world)
+
+        steps = plan(
+            world.cluster, replace(seen, certificates=Certificates(signer=ObservedSigner(root_key_id="ab")))
+        ).steps
+
+        assert [entry for it in steps if isinstance(it, DeclareRoles) for entry in it.entries] == notes
+
+
+def test_handover_lets_pooled_transactions_end_first() -> None:
+    """Afterwards the poolers must not hold clients that belong at the standby."""
+    world = streaming(pooler={})
+    busy, term = world.proxies["demo-pooler-0"], world.status.term
+    busy.has_transaction = True
+    world.ask(RequestKind.HANDOVER)
+    world.until("pausing for a while", lambda: world.status.pause and world.now > world.status.pause.started_ms + 500)
+    assert (world.status.term, world.status.handover) == (term, None)
+
+    busy.has_transaction = False
+
+    world.until("ended", lambda: world.members.stream.is_ended and world.status.pause is None)
+
+
+def test_handover_wakes_a_sleeping_lakebase() -> None:
+    """The end of the stream needs a shipper, and that needs the safekeepers."""
+    world = streaming(compute=SLEEPY)
+    world.stop_safekeepers()
+
+    world.ask(RequestKind.HANDOVER)
+
+    world.until("ended", lambda: world.status.handover and world.status.handover.phase is HandoverPhase.ENDED)
+    assert (world.status.refusal, world.members.stream.lsn >= max(world.acknowledged.values())) == (None, True)
 
 
 def test_end_that_a_person_has_marked_fences() -> None:

@@ -200,6 +200,8 @@ class EntryRecord(OperatorModel):
     """The generation of the spec at the last failed attempt. A later one brings another attempt at once."""
     password_version: str = ""
     """The version of the Secret or file that was applied last. It is not derived from the password."""
+    keeps_password: bool = Field(default=False, exclude_if=lambda value: not value)
+    """A promotion has found this version unconfirmed, so it does not replace the password that the role has."""
     problem: str = ""
     failures: int = 0
     """Failed attempts in a row."""

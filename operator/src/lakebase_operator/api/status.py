@@ -32,7 +32,7 @@ from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.slot_status import SlotStatus
-from lakebase_operator.api.stream import Handover, StandbyStatus, StreamStatus
+from lakebase_operator.api.stream import STANDBY_PHASE, Handover, StandbyStatus, StreamStatus
 from lakebase_operator.api.survival import Apart, MoveAttempts, Survives
 
 UNSEEN = {"observedGeneration": -1}
@@ -649,6 +649,16 @@ class ClusterStatus(Grants):
     def upgrade(self) -> UpgradeState | None:
         """The upgrade that is about to replace this state, and has taken its writer away."""
         return self.restore.upgrade if self.restore and self.restore.phase is not RestorePhase.FENCE else None
+
+    @property
+    def is_being_promoted(self) -> bool:
+        """Whether this standby is on its way to its first write."""
+        standby = self.standby
+        return (
+            standby is not None
+            and bool(standby.promotion or standby.seal)
+            and self.phase in (STANDBY_PHASE, "Bootstrapping")
+        )
 
     @property
     def sealed_by(self) -> str:

@@ -9,6 +9,7 @@ from lakebase_operator.api.model import OperatorModel
 
 STREAMING = "Streaming"
 """The type of the stream's condition, on both sides."""
+LOGINS_MATCH = "LoginsMatch"
 STANDBY_PHASE = "Standby"
 PLANNED = "planned"
 """The `to` of a request to promote that must lose nothing."""
@@ -120,6 +121,11 @@ class StandbyStatus(OperatorModel):
     verification_ms: int = 0
     """When the last verification ended."""
     verification_problem: str = ""
+    is_verification_due: bool = False
+    compared_ms: int = 0
+    """`looked_ms` of the last look after which the logins were compared with the source's; 0 before the first verification."""
+    login_problem: str = ""
+    """How the logins differ from the source's. After the promotion: what it found for the owner and the superuser."""
     cluster: str = ""
     """The UUID that this lakebase gets, chosen at the first request to promote it."""
     promotion: str = ""
@@ -128,6 +134,17 @@ class StandbyStatus(OperatorModel):
     is_planned: bool = False
     seal: str = ""
     """What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase."""
+    sealed_ms: int = 0
+
+    @property
+    def is_comparison_due(self) -> bool:
+        """Whether the logins are yet to be compared after the last look."""
+        return self.compared_ms not in (0, self.looked_ms)
+
+    @property
+    def has_lost_nothing(self) -> bool:
+        """Whether the seal is known to follow a handover."""
+        return self.is_planned and self.reach is not None and self.reach.is_ended
 
     @property
     def lag_ms(self) -> int | None:

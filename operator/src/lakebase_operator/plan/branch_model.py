@@ -158,6 +158,8 @@ class DatabaseReply:
     """A branch's database has a record of `onCreateSQL`, whatever its manifest says now."""
     locked_out: str = ""
     """Names the imported users whose passwords no rule accepts."""
+    login_problem: str = ""
+    """After a promotion: names the users whose stored passwords are not those of the source."""
 
 
 # ---- steps ----
@@ -259,6 +261,8 @@ class StartKind(StrEnum):
     RESTORE = "restore"
     UNDO = "undo"
     UPGRADE = "upgrade"
+    PROMOTION = "promotion"
+    """A standby takes the place of its original, so passwords and scheduled jobs stay."""
 
 
 @dataclass(frozen=True)
@@ -275,3 +279,5 @@ class FirstStart:
     """Its manifest was written anew, and may not load pg_cron although the original did."""
     kept_slots: tuple[str, ...] = ()
     """The logical slots that an undo does not drop."""
+    keeps_subscriptions: bool = False
+    """The database has every commit of an original that has stopped, so its subscriptions skip nothing."""

@@ -39,6 +39,7 @@ from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
 from lakebase_operator.plan.operations.sizes.step_types import Load, ObservedRequests, SetRequests
+from lakebase_operator.plan.operations.standby.step_types import CompareLogins, LoginsReply
 from lakebase_operator.plan.reports import (
     ComputeReport,
     LastReport,
@@ -274,6 +275,8 @@ class ObservedSigner:
     begins_ms: int = 0
     ends_ms: int = 0
     """The validity is from `begins_ms` to `ends_ms`, in Unix milliseconds."""
+    root_key_id: str = ""
+    """Identifies the root of its chain, which is what clients trust."""
 
 
 @dataclass(frozen=True)
@@ -625,6 +628,7 @@ Step = (
     | ForgetShard
     | DeclareDatabase
     | DeclareRoles
+    | CompareLogins
     | SaveRestores
     | ReadRestores
     | PointEndpoints
@@ -672,7 +676,17 @@ class DemoteReply:
     """The last commit that the demoted agent saw."""
 
 
-Answer = FenceReply | DemoteReply | FoundMoment | BranchList | RolesReply | DatabaseReply | SavedRestores | None
+Answer = (
+    FenceReply
+    | DemoteReply
+    | FoundMoment
+    | BranchList
+    | RolesReply
+    | DatabaseReply
+    | LoginsReply
+    | SavedRestores
+    | None
+)
 
 
 @dataclass(frozen=True)

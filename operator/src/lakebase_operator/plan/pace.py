@@ -141,6 +141,8 @@ def _is_changing(observed: Observed, plan: Plan) -> bool:
 def _holds_up_writes(observed: Observed, plan: Plan) -> bool:
     """Whether clients may be waiting to write. A lakebase or a branch has no clients before its first start is complete."""
     status = plan.status
+    if status.is_being_promoted:
+        return True
     # A status that was lost goes through this phase again, with the term of the safekeepers.
     if status.phase == "Bootstrapping" and status.term <= 1:
         return False

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.api.status import Identity
 from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
+from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE
 
 NAME_TAKEN = "NameTaken"
 LIMIT_REACHED = "LimitReached"
@@ -35,6 +36,15 @@ class LakehouseRole:
 
 class RotatedRole(DeclaredRole):
     """A declared role of which only the password is to be set: what was changed with SQL since its entry was applied stays."""
+
+
+@dataclass(frozen=True)
+class AuthorityNote:
+    """The comment on the operator's role, which tells a standby what authority the clients trust."""
+
+    ensure: Ensure = Ensure.ABSENT
+    root_key_id: str = ""
+    name: str = OPERATOR_ROLE
 
 
 @dataclass(frozen=True)
@@ -70,7 +80,7 @@ class TenantLogins:
     ensure: Ensure = Ensure.PRESENT
 
 
-Entry = DeclaredRole | DeclaredDatabase | PoolerRole | LakehouseRole | Tenant | TenantLogins
+Entry = DeclaredRole | DeclaredDatabase | PoolerRole | LakehouseRole | Tenant | TenantLogins | AuthorityNote
 
 
 @dataclass(frozen=True)
@@ -82,6 +92,8 @@ class DeclareRoles:
     entries: tuple[Entry, ...]
     password_versions: Mapping[str, str]
     """By `label`: the versions that were observed. The platform reads these passwords or newer ones."""
+    keeps_passwords: frozenset[str] = frozenset()
+    """Names of roles. If one of them has another password than the declared one, that stays, and is the entry's problem."""
 
 
 @dataclass(frozen=True)
@@ -115,7 +127,9 @@ def is_tenancy(entry_label: str) -> bool:
 
 def secret_of(entry: Entry) -> str:
     """The name of the entry's password; empty if it needs none. That of the poolers is no valid name of a Secret."""
-    if entry.ensure is Ensure.ABSENT or isinstance(entry, DeclaredDatabase | LakehouseRole | Tenant | TenantLogins):
+    if entry.ensure is Ensure.ABSENT or isinstance(
+        entry, DeclaredDatabase | LakehouseRole | Tenant | TenantLogins | AuthorityNote
+    ):
         return ""
     if isinstance(entry, PoolerRole):
         return POOLER_ROLE

@@ -28,6 +28,7 @@ from lakebase_operator.platform.init_sql import (
     have_run,
 )
 from lakebase_operator.platform.login import Login
+from lakebase_operator.platform.scram_verifiers import has_other_password
 from lakebase_operator.platform.user_messages import names_text
 
 _log = logging.getLogger("lakebase.operator")
@@ -130,6 +131,8 @@ class Declaration:
     superuser_password: str | None = None
     # The login's password was set before. It is not set again, so that a later ALTER ROLE stays in effect.
     knows_login: bool = False
+    # The users whose passwords the platform has stored. Those of the others were just drawn.
+    stored_users: frozenset[str] = frozenset()
     first_start: FirstStart | None = None
     # libpq's connection string of a superuser on the primary that `first_start` takes the passwords from; empty if there is none.
     previous: str = ""
@@ -156,11 +159,13 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
             is_upgraded = start is not None and start.kind is StartKind.UPGRADE
             if is_upgraded:
                 first_start.create_upgraded_slots(connect, connection)
+            kept, login_problem = _passwords_of_source(connection, declaration)
             if login is not None:
                 # The password in the pages of an earlier moment may be any earlier one.
-                _declare_user(connection, login, is_known=declaration.knows_login and (start is None or is_upgraded))
+                is_known = declaration.knows_login and (start is None or is_upgraded)
+                _declare_user(connection, login, is_known=is_known or login.user in kept)
                 _declare_database(connection, login)
-            if declaration.superuser_password is not None:
+            if declaration.superuser_password is not None and "postgres" not in kept:
                 _set_password(connection, "postgres", declaration.superuser_password)
             if passwords is not None:
                 first_start.write_passwords(connection, passwords)
@@ -181,7 +186,8 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
         if start is None:
             with connect("postgres") as connection:
                 return DatabaseReply(locked_out=md5_advice([str(name) for (name,) in connection.execute(_MD5_USERS)]))
-        return DatabaseReply(prepared_transactions.describe(connect), has_run or bool(declaration.post_init_sql))
+        has_run = has_run or bool(declaration.post_init_sql)
+        return DatabaseReply(prepared_transactions.describe(connect), has_run, login_problem=login_problem)
     except StatementFailed as error:
         raise DeclarationFailed(f"{POST_INIT_FIELD if start is None else ON_CREATE_FIELD}, {error}".strip()) from error
     except psycopg.Error as error:
@@ -292,6 +298,19 @@ def _present_passwords(previous: str) -> dict[str, str | None] | None:
     except psycopg.Error as error:
         _log.warning("restore: only the declared users get their present passwords: %s", str(error).strip())
         return None
+
+
+def _passwords_of_source(connection: Connection, declaration: Declaration) -> tuple[list[str], str]:
+    """For a promotion: the users whose passwords stay although others are stored, and what to tell people."""
+    start, login = declaration.first_start, declaration.login
+    if start is None or start.kind is not StartKind.PROMOTION:
+        return [], ""
+    wanted = {"postgres": declaration.superuser_password} | ({login.user: login.password} if login else {})
+    others = [user for user, password in wanted.items() if password and has_other_password(connection, user, password)]
+    kept = [user for user in others if user in declaration.stored_users]
+    stays = "keeps the source's password, which is not the one stored here: store the source's, or use ALTER ROLE"
+    is_new = "has a new password, since none was stored here: give it to the clients, or set theirs with ALTER ROLE"
+    return kept, "; ".join(f"{user} {stays if user in kept else is_new}" for user in others)
 
 
 def _was_prepared(connect: Callable[[str], Connection], database: str, start: FirstStart) -> bool:

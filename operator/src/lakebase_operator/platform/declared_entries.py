@@ -4,7 +4,7 @@ The statements are in `declared_roles.py`, `declared_databases.py` and `tenant_d
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import chain
@@ -15,6 +15,7 @@ from psycopg.conninfo import make_conninfo
 from lakebase_operator.api.pooler import LOOKUP_DATABASE
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.plan.roles_model import (
+    AuthorityNote,
     Entry,
     LakehouseRole,
     PoolerRole,
@@ -28,12 +29,13 @@ from lakebase_operator.plan.roles_model import (
 from lakebase_operator.platform import declared_databases, declared_roles, tenant_databases
 from lakebase_operator.platform.bootstrap_database import DeclarationFailed, session
 from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.scram_verifiers import NoPassword
+from lakebase_operator.platform.scram_verifiers import NoPassword, has_other_password
 
 ReadPassword = Callable[[str, str], Awaitable[str | None]]
 """Takes the names of a Secret and of its role. Returns None if the role needs no password here. Raises: NoPassword."""
 _Change = Callable[[Connection], None]
 
+_KEPT = "it keeps the source's password, which is not the one stored here: store the source's, or a new one"
 _LAKEBASES_MAX = 16
 """Most lakebases whose entries are applied at once; others queue."""
 # Statements may wait for users' locks. They must not occupy asyncio's threads, which a failover needs.
@@ -41,11 +43,16 @@ _THREADS = ThreadPoolExecutor(_LAKEBASES_MAX, thread_name_prefix="roles")
 
 
 async def declare_entries(
-    where: str, entries: Sequence[Entry], read: ReadPassword, of_tenants: Mapping[str, str] | None = None
+    where: str,
+    entries: Sequence[Entry],
+    read: ReadPassword,
+    of_tenants: Mapping[str, str] | None = None,
+    keeps_passwords: Collection[str] = (),
 ) -> RolesReply:
     """Applies all entries, and answers with the first problem of each.
 
     where: libpq's connection string of a superuser, without the database. of_tenants: the passwords of Databases, by `label`.
+    keeps_passwords: as in DeclareRoles.
 
     Raises: DeclarationFailed if the server takes no connection, or is no primary.
     """
@@ -59,6 +66,11 @@ async def declare_entries(
             # The rest of the entry still applies: `login: false` must not depend on a Secret.
             unread[label(entry)] = str(error)
     where = make_conninfo(where, target_session_attrs="primary")
+    if keeps_passwords:
+        asked = {role: password for role, password in passwords.items() if password and role in keeps_passwords}
+        for role in await asyncio.get_running_loop().run_in_executor(_THREADS, _with_other_passwords, where, asked):
+            del passwords[role]
+            unread[label(DeclaredRole.model_construct(name=role))] = _KEPT
     changes = chain(_changes(where, entries, passwords), _tenant_changes(entries, of_tenants or {}))
     problems = await asyncio.get_running_loop().run_in_executor(_THREADS, _apply, where, changes)
     return RolesReply(problems | unread)
@@ -81,6 +93,14 @@ def _apply(where: str, changes: Iterator[tuple[Entry, _Change]]) -> dict[str, st
     return problems
 
 
+def _with_other_passwords(where: str, passwords: Mapping[str, str]) -> list[str]:
+    try:
+        with _connect(where) as connection:
+            return [role for role, password in passwords.items() if has_other_password(connection, role, password)]
+    except psycopg.Error as error:
+        raise DeclarationFailed(declared_roles.error_text(error)) from error
+
+
 def _changes(
     where: str, entries: Sequence[Entry], passwords: Mapping[str, str | None]
 ) -> Iterator[tuple[Entry, _Change]]:
@@ -99,6 +119,7 @@ def _changes(
         if isinstance(entry, DeclaredDatabase):
             yield entry, partial(declared_databases.ensure_database, entry, partial(session, where))
     yield from ((it, partial(declared_roles.ensure_lakehouse, it)) for it in present if isinstance(it, LakehouseRole))
+    yield from ((it, partial(declared_roles.note_authority, it)) for it in entries if isinstance(it, AuthorityNote))
     for entry in absent:
         if isinstance(entry, DeclaredRole):
             yield entry, partial(declared_roles.drop_role, entry.name)

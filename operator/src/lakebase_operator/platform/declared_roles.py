@@ -9,10 +9,11 @@ from lakebase_operator.api.lakehouse import INSPECTION_DATABASE
 from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION
 from lakebase_operator.api.roles import DeclaredRole
 from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
-from lakebase_operator.plan.roles_model import LakehouseRole
+from lakebase_operator.plan.roles_model import AuthorityNote, LakehouseRole
 from lakebase_operator.platform.init_sql import Connection
 from lakebase_operator.platform.scram_verifiers import set_password
 from lakebase_operator.platform.tenant_databases import refuse_if_tenant
+from lakebase_operator.resources.source_logins import AUTHORITY_COMMENT
 
 _MEMBERSHIPS = """
 SELECT pg_get_userbyid(roleid), pg_get_userbyid(member), pg_get_userbyid(grantor)
@@ -174,6 +175,12 @@ def drop_lakehouse(connection: Connection) -> None:
     with connection.transaction():
         if _exists(connection, LAKEHOUSE_ROLE):
             connection.execute(SQL("DROP OWNED BY {0}; DROP ROLE {0}").format(Identifier(LAKEHOUSE_ROLE)))
+
+
+def note_authority(note: AuthorityNote, connection: Connection) -> None:
+    """Writes or removes the comment that a standby's verification reads."""
+    text = AUTHORITY_COMMENT + note.root_key_id if note.root_key_id else None
+    connection.execute(SQL("COMMENT ON ROLE {} IS {}").format(Identifier(note.name), text))
 
 
 def refuse_if_administered(connection: Connection, role: str) -> None:

@@ -48,7 +48,7 @@ def stop_subscriptions(connection: Connection, start: FirstStart) -> None:
     # The catalog is shared, so one statement reaches databases that accept no connections, too.
     if start.kind is StartKind.BRANCH:
         connection.execute("UPDATE pg_subscription SET subenabled = false, subslotname = NULL")
-    else:
+    elif not start.keeps_subscriptions:
         connection.execute("UPDATE pg_subscription SET subenabled = false WHERE subenabled")
 
 

@@ -45,6 +45,22 @@ def set_password(connection: Connection, role: str, password: str | None) -> Non
     connection.execute(sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(role), verifier))
 
 
+def has_other_password(connection: Connection, role: str, password: str) -> bool:
+    """Whether a role has a password that is not known to be this password, or this ready verifier."""
+    row = connection.execute("SELECT rolpassword FROM pg_authid WHERE rolname = %s", [role]).fetchone()
+    return row is not None and row[0] not in (None, password) and not _fits(str(row[0]), password)
+
+
+def stored_key(password: str, salting: str) -> bytes | None:
+    """Returns the stored key of a password or a ready verifier, for `ITERATIONS:SALT`; None if it cannot be had."""
+    if ready := _VERIFIER.fullmatch(password):
+        return base64.b64decode(ready[3]) if f"{ready[1]}:{ready[2]}" == salting else None
+    found = re.fullmatch(rf"([1-9][0-9]{{0,8}}):({_SALT})", salting)
+    if found is None or int(found[1]) > _ITERATIONS_MAX:
+        return None
+    return _keys(password, base64.b64decode(found[2]), int(found[1]))[0]
+
+
 def new_verifier(password: str) -> str:
     """Returns a verifier with a random salt and PostgreSQL's default number of iterations."""
     salt, iterations = secrets.token_bytes(16), 4096
@@ -56,13 +72,13 @@ def _fits(verifier: str, password: str) -> bool:
     found = _VERIFIER.fullmatch(verifier)
     if found is None or int(found[1]) > _ITERATIONS_MAX:
         return False
-    salt, stored_key, server_key = (base64.b64decode(part) for part in found.groups()[1:])
-    return hmac.compare_digest(b"".join(_keys(password, salt, int(found[1]))), stored_key + server_key)
+    salt, *keys = (base64.b64decode(part) for part in found.groups()[1:])
+    return hmac.compare_digest(b"".join(_keys(password, salt, int(found[1]))), b"".join(keys))
 
 
 def _keys(password: str, salt: bytes, iterations: int) -> tuple[bytes, bytes]:
     """Returns the stored key and the server key."""
     # SASLprep does more than this to a few rare characters. Passwords with those get a new verifier each time.
     salted = hashlib.pbkdf2_hmac("sha256", unicodedata.normalize("NFKC", password).encode(), salt, iterations)
-    stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
-    return stored_key, hmac.digest(salted, b"Server Key", "sha256")
+    client_key = hmac.digest(salted, b"Client Key", "sha256")
+    return hashlib.sha256(client_key).digest(), hmac.digest(salted, b"Server Key", "sha256")

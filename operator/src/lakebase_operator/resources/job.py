@@ -31,6 +31,8 @@ class JobSite:
     site: Site
     sql_file: str
     """Where a job finds `JobDescription.sql`."""
+    sql_report_file: str
+    """A file that this SQL may write."""
     backup_rate_mib: int | None = None
     """The limit of a backup per second, if the manifest has none."""
 
@@ -72,6 +74,8 @@ class JobDescription:
     """The job runs `pg_upgrade` from the first of these majors to the last, and fails at once without their programs."""
     sql: str = ""
     """For a verification: the content of `JobSite.sql_file`."""
+    has_sql_report: bool = False
+    """`JobSite.sql_report_file` takes the place of the engine's report."""
     priority: Priority = Priority.USUAL
     scratch_size: str = "1Gi"
     """What its pod requests. A node that is short of disk first evicts the pods that use more than they request."""

@@ -15,6 +15,7 @@ from lakebase_operator.resources.kubernetes.templates import Defaults, Template
 from lakebase_operator.resources.member_manifest import Manifest, digest, listen, table, tables, tls
 from lakebase_operator.resources.site import Port, Role, Site
 
+BUCKET_LABEL = "bucket"
 _RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory": "64Mi"}})
 _VOLUME = Volume.model_validate({"size": "1Mi"})
 """The shipper writes no file."""
@@ -31,6 +32,11 @@ def stream_store(spec: ClusterSpec) -> ObjectStorage | None:
     return spec.backup.to if spec.backup is not None and spec.backup.stream else None
 
 
+def bucket_of(store: ObjectStorage) -> str:
+    """Identifies the place that a shipper writes to, whatever its keys are."""
+    return digest(store.url, store.endpoint)
+
+
 def shipper(
     cluster: str, store: ObjectStorage, identity: Identity, safekeepers: Sequence[SafekeeperGrant], site: Site
 ) -> Manifest:
@@ -41,8 +47,10 @@ def shipper(
     top = table({"cluster": identity.cluster, "branch": identity.branch, "backups": store.url})
     text = "\n".join([top, tables("safekeepers", addresses), listen(place), tls(place)])
     revision = digest(text, store.model_dump_json())
-    files = {"shipper.toml": text}
-    return Manifest(name, Role.SHIPPER, place, identity.cluster, None, files, {}, revision, revision, reads_backup=True)
+    files, labels = {"shipper.toml": text}, {BUCKET_LABEL: bucket_of(store)}
+    return Manifest(
+        name, Role.SHIPPER, place, identity.cluster, None, files, labels, revision, revision, reads_backup=True
+    )
 
 
 def shipper_template(spec: ClusterSpec, defaults: Defaults) -> Template:

@@ -164,6 +164,12 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         Weight.OUTAGE,
         quotes=False,
     ),
+    "SealedButPaused": Explanation(
+        "A standby has taken over, but this lakebase is paused and still accepts writes. The standby will never get them.",
+        "Set spec.paused to false at once: the lakebase then fences itself.",
+        weight=Weight.OUTAGE,
+        quotes=False,
+    ),
     "HandingOver": Explanation(
         "Writes have ended for a planned move to the standby.",
         "Run `promote` there. To write here again instead:",
@@ -183,6 +189,10 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "StreamUnsound": Explanation(
         "The backup or its stream has failed its verification here, so a takeover may fail.",
         "Remove the cause. The verification is repeated each hour, and after a change of the manifest.",
+    ),
+    "LoginsDiffer": Explanation(
+        "Clients could not log in here as they do at the source.",
+        "Copy the source's passwords and certificate authority. They are compared again within a minute.",
     ),
     "OtherStandbyPromoted": Explanation("Another standby has taken over, so this one never can.", "Delete it."),
     # Pooler, Lakehouse, RolesApplied

@@ -25,6 +25,11 @@ def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, time
         _carry_out(lakebase, person, RequestKind.CANCEL_HANDOVER, timeout)
         person.tell(f"the handover is cancelled: {lakebase.name} goes on")
         return
+    if status.slots:
+        names = ", ".join(slot.name for slot in status.slots)
+        person.tell(
+            f"the standby will have no logical slots, so the consumers of these must start from a new copy: {names}"
+        )
     if not yes:
         person.confirm(f"Stop all writes to {lakebase.name}, until its standby is promoted?")
     # The stream lacks files outside WAL, such as those of ALTER SYSTEM. A new backup also leaves little to replay.
@@ -47,7 +52,8 @@ def _carry_out(lakebase: Target, person: Person, kind: RequestKind, timeout: flo
         if is_taken and _is_done(lakebase, status, kind):
             return
         if not is_taken and person.seconds() - began > ANSWER_SECONDS and withdraw(lakebase, person, request):
-            raise CommandFailed("nothing was changed, since the operator has not answered: check that it is running")
+            why = "; ".join(status.waiting) or "check that the operator is running"
+            raise CommandFailed(f"nothing was changed, since the operator has not begun in time: {why}")
         doing = next(iter(status.waiting), "waiting for the stream")
         if person.seconds() - began > timeout:
             raise CommandFailed(f"not done within --timeout, but the operator continues in the background: {doing}")

@@ -29,7 +29,7 @@ def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeo
     state = _ask(lakebase, person, RequestKind.LOOK, timeout, _has_looked).standby
     assert state is not None, "the standby has just looked"
     if not state.seal:
-        for line in (*_losses(state), *_logins(lakebase)):
+        for line in (*_losses(state), *_logins(lakebase, state)):
             person.tell(line)
         if dry_run:
             return
@@ -39,14 +39,20 @@ def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeo
             )
         # If the handover is cancelled meanwhile, commits would be lost that the person was not told of.
         to = PLANNED if state.reach is not None and state.reach.is_ended else ""
-        state = _ask(lakebase, person, RequestKind.PROMOTE, timeout, _serves, to).standby or state
-        person.tell(f"promoted: {lakebase.name} accepts writes; {state.seal}")
+        status = _ask(lakebase, person, RequestKind.PROMOTE, timeout, _serves, to)
+        person.tell(f"promoted: {lakebase.name} accepts writes; {(status.standby or state).seal}")
+        for line in _left_to_do(status):
+            person.tell(line)
     else:
         person.tell(f"an earlier promotion has succeeded after all: see `{lakebase.command('status')}`")
 
 
 def _has_looked(status: ClusterStatus) -> bool:
-    return status.standby is not None and not status.standby.is_look_due
+    return status.standby is not None and not status.standby.is_look_due and not _is_comparing(status.standby)
+
+
+def _is_comparing(state: StandbyStatus) -> bool:
+    return state.is_comparison_due and not (state.promotion or state.seal)
 
 
 def _serves(status: ClusterStatus) -> bool:
@@ -105,13 +111,22 @@ def _losses(state: StandbyStatus) -> Iterator[str]:
         yield "a source that cannot reach that bucket goes on accepting writes: keep its clients away"
 
 
-def _logins(lakebase: Target) -> Iterator[str]:
-    spec = lakebase.accepted_spec()
+def _logins(lakebase: Target, state: StandbyStatus) -> Iterator[str]:
+    if not state.compared_ms:
+        yield "the passwords stored here were not compared with the source's, since no verification has succeeded"
+    elif state.login_problem:
+        yield state.login_problem
     try:
         lakebase.login()
     except (CommandFailed, NoPassword):
         yield "the application's user will get a new password, since the source's was not copied here (docs/guides/standby.md)"
-    else:
-        yield "declared users get the passwords that are stored here, even if the source has newer ones"
-    if spec.certificate_authority is None:
-        yield "clients that verify the server's certificate will need this lakebase's ca.crt"
+    if lakebase.accepted_spec().certificate_authority is None:
+        yield "on Kubernetes, clients that verify the server's certificate will need this lakebase's ca.crt"
+
+
+def _left_to_do(status: ClusterStatus) -> Iterator[str]:
+    if status.standby is not None and status.standby.login_problem:
+        yield status.standby.login_problem
+    for condition in (status.reason("EntryFailed"), status.reason("NoBackupYet")):
+        if condition is not None:
+            yield condition.message

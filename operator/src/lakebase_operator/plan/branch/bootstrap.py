@@ -244,6 +244,10 @@ def _declare(draft: Draft, job: ObservedJob | None) -> None:
         draft.note(bootstrap=state.but(declared=True))
         if reply.warning:
             draft.event("PreparedTransactions", reply.warning, warning=True)
+        if (standby := draft.status.standby) is not None and not stored.bootstrap.declared:
+            draft.note(standby=standby.but(login_problem=reply.login_problem))
+        if reply.login_problem:
+            draft.event("LoginsDiffer", reply.login_problem, warning=True)
         if imported:
             draft.event("Imported", imported)
         return

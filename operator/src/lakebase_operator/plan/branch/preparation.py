@@ -20,8 +20,7 @@ def first_start(draft: Draft) -> FirstStart | None:
     if not draft.needs_preparation or draft.stored.bootstrap.declared:
         return None
     if draft.kind is Kind.MAIN and draft.spec.standby is not None:
-        # It takes the place of its original, so passwords and scheduled jobs stay.
-        return FirstStart(StartKind.RESTORE, identity.branch)
+        return FirstStart(StartKind.PROMOTION, identity.branch, keeps_subscriptions=_has_lost_nothing(draft))
     if draft.kind is not Kind.SUCCESSOR or lender.restore is None:
         roles = tuple(role.name for role in draft.spec.roles if role.password_secret is not None)
         is_from_backup = draft.spec.bootstrap.restore is not None
@@ -47,13 +46,17 @@ def is_sealed(draft: Draft) -> bool:
         return False
     if not draft.borrows:
         # Nothing says whether a backup has subscriptions, and the owner still has the original's password.
-        return True
+        return not _has_lost_nothing(draft)
     if host is None:
         if restore is None or restore.kind is RestoreKind.RESTORE:
             return restore is not None and restore.has_subscriptions
         return all(state.has_subscriptions for state in draft.lender.kept if state.branch == restore.branch)
     has_subscriptions = host.entry is None or host.entry.has_subscriptions
     return has_subscriptions or bool(host.declared.on_create_sql) or has_scheduled_jobs(draft.spec)
+
+
+def _has_lost_nothing(draft: Draft) -> bool:
+    return draft.stored.standby is not None and draft.stored.standby.has_lost_nothing
 
 
 def holds_jobs(draft: Draft) -> bool:

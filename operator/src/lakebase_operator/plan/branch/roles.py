@@ -12,10 +12,11 @@ from lakebase_operator.api.status import Condition, Identity
 from lakebase_operator.plan.branch.tenants import refusal_of, tenant_entries, undecided_labels
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import is_leaving, is_primary
-from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.roles_model import (
+    AuthorityNote,
     DeclareRoles,
     Entry,
     LakehouseRole,
@@ -31,6 +32,7 @@ from lakebase_operator.plan.roles_model import (
 from lakebase_operator.resources.lakehouse import mirrored_database
 from lakebase_operator.resources.member_manifest import digest
 from lakebase_operator.resources.preloads import AUDIT, LIBRARIES, libraries_of, preload_settings
+from lakebase_operator.resources.shipper import stream_store
 
 RETRY_MS = (2000, 10_000, 30_000, 60_000, 300_000)
 """The pauses after an entry's failures in a row; the last one repeats. Each attempt costs a write of the status."""
@@ -67,12 +69,14 @@ def keep_roles(draft: Draft, _log: Log) -> None:
     serves = report is not None and is_primary(report, stored.term) and report.quorum
     if entries and serves and not held_by(draft, Work.USE_PRIMARY):
         versions = {label(entry): _password_version(draft, entry, records.get(label(entry))) for entry in entries}
-        draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions))
+        keeping = frozenset(it.name for it in entries if _keeps_password(draft, it, records.get(label(it))))
+        draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions, keeping))
         # If the outcome is lost and the manifest is changed back, the old record must not pass for what PostgreSQL has.
         for entry in entries:
             if (name := label(entry)) in pending:
                 kept = _attributes_digest(draft.identity, entry) if isinstance(entry, RotatedRole) else ""
                 records[name] = EntryRecord(entry=name, attributes_digest=kept, password_version=versions[name])
+                records[name] = records[name].but(keeps_password=_is_among(entry, keeping))
     _note(draft, records)
 
 
@@ -162,9 +166,32 @@ def _entries(draft: Draft) -> tuple[Entry, ...]:
         declared += (LakehouseRole(Ensure.PRESENT, mirrored_database(draft.spec, lake), written),)
     elif label(LakehouseRole()) in _records(draft):
         declared += (LakehouseRole(),)
+    declared += _authority_note(draft)
     if draft.spec.pooler is not None:
         return PoolerRole(), *declared
     return (PoolerRole(Ensure.ABSENT), *declared) if _POOLER in _records(draft) else declared
+
+
+def _authority_note(draft: Draft) -> tuple[Entry, ...]:
+    signer = draft.observed.certificates.signer
+    if draft.spec.certificate_authority is None or stream_store(draft.spec) is None:
+        return (AuthorityNote(),) if label(AuthorityNote()) in _records(draft) else ()
+    return (AuthorityNote(Ensure.PRESENT, signer.root_key_id),) if signer and signer.root_key_id else ()
+
+
+def _keeps_password(draft: Draft, entry: Entry, record: EntryRecord | None) -> bool:
+    """Whether the Secret may be an outdated copy: it was there at a promotion, and has neither matched nor changed since."""
+    if not isinstance(entry, DeclaredRole) or not secret_of(entry):
+        return False
+    if draft.kind is Kind.MAIN and draft.spec.standby is not None and draft.is_unprepared:
+        return True
+    if record is None or not record.keeps_password:
+        return False
+    return record.password_version in ("", _password_version(draft, entry, record))
+
+
+def _is_among(entry: Entry, roles: frozenset[str]) -> bool:
+    return isinstance(entry, DeclaredRole) and entry.name in roles
 
 
 def _narrowed(identity: Identity, entry: Entry, record: EntryRecord | None) -> Entry:
@@ -206,13 +233,14 @@ def _note_outcomes(draft: Draft) -> None:
             if problem and not before.problem:
                 draft.event("EntryFailed", f"{name}: {problem}", warning=True)
             has_attributes = not problem or isinstance(entry, RotatedRole)
-            if problem or entry not in (PoolerRole(Ensure.ABSENT), LakehouseRole()):
+            if problem or entry not in (PoolerRole(Ensure.ABSENT), LakehouseRole(), AuthorityNote()):
                 records[name] = EntryRecord(
                     entry=name,
                     digest=_digest(step.identity, entry),
                     attributes_digest=_attributes_digest(step.identity, entry) if has_attributes else "",
                     generation=draft.observed.generation if problem else 0,
                     password_version=step.password_versions[name],
+                    keeps_password=bool(problem) and _is_among(entry, step.keeps_passwords),
                     problem=problem,
                     failures=before.failures + 1 if problem else 0,
                     failed_ms=draft.observed.now_ms if problem else 0,
@@ -238,6 +266,8 @@ def _digest(identity: Identity | None, entry: Entry) -> str:
             text = f"{entry.name} {entry.is_declared_name} {entry.namespace_max} {entry.connection_limit}"
         case TenantLogins():
             text = str(entry.kept)
+        case AuthorityNote():
+            text = entry.root_key_id
         case _:
             text = entry.model_dump_json(exclude_defaults=True)
     return digest(identity.branch if identity is not None else "", text)

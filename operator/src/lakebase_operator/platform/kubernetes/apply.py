@@ -30,6 +30,7 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.operations.sizes.step_types import SetRequests
+from lakebase_operator.plan.operations.standby.step_types import CompareLogins
 from lakebase_operator.plan.roles_model import DeclareRoles, SetClientCertificate
 from lakebase_operator.platform import CallRefused, StatusUnreadable, VersionConflict
 from lakebase_operator.platform.bootstrap_database import Declaration, admit, declare
@@ -39,7 +40,7 @@ from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoints
 from lakebase_operator.platform.kubernetes.apply_members import MemberApplier
 from lakebase_operator.platform.kubernetes.custom_resources import read_status, stored_status, with_status
-from lakebase_operator.platform.kubernetes.login_secrets import SUPERUSER
+from lakebase_operator.platform.kubernetes.login_secrets import SUPERUSER, stored_passwords
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.ownership import (
     change_owner,
@@ -50,6 +51,7 @@ from lakebase_operator.platform.kubernetes.ownership import (
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pod_status import members_of_branches
 from lakebase_operator.platform.kubernetes.resize import resize
+from lakebase_operator.platform.kubernetes.source_logins import compare_with_source
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object
@@ -118,8 +120,10 @@ class Applier:
             case DeclareRoles(member, entries=entries):
                 where = self._parts.superuser_at(member)
                 return await declare_entries(
-                    where, entries, self._parts.role_secrets.read, self._parts.tenancy.passwords
+                    where, entries, self._parts.role_secrets.read, self._parts.tenancy.passwords, step.keeps_passwords
                 )
+            case CompareLogins():
+                return await compare_with_source(self._parts, cluster.spec, step)
             case PointEndpoints(wanted):
                 await point_endpoints(self._writer, cluster, wanted, self._parts.settings.ip_family)
             case SetClientCertificate():
@@ -202,13 +206,14 @@ class Applier:
                 post_init_sql=step.post_init_sql,
                 superuser_password=superuser.login.password if superuser is not None else None,
                 knows_login=login is not None and login.is_known,
+                stored_users=frozenset(stored_passwords(logins)),
                 first_start=first,
                 previous=source and self._parts.superuser_at(source),
             )
             if step.lacks_operator:
                 await asyncio.to_thread(admit, make_conninfo(where, user="postgres"), FIRST_DATABASE, OPERATOR_ROLE)
             reply = await asyncio.to_thread(declare, where, declaration)
-        if first is not None and first.kind is not StartKind.BRANCH:
+        if first is not None and first.kind not in (StartKind.BRANCH, StartKind.PROMOTION):
             # The state that serves may still lack a changed password, and the restore may yet fail.
             return reply
         for kept in logins.values():

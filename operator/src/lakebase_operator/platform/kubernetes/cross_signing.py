@@ -28,6 +28,7 @@ _FIRST_POLL_SECONDS = 2.0
 _ANSWER_SECONDS = 0.5
 _OPENSSL_SECONDS = 10.0
 """openssl takes milliseconds, but could run for ever on a maliciously long key."""
+_KEY_ID = re.compile("[0-9A-F]{2}(?::[0-9A-F]{2}){7,31}")
 _CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
@@ -76,6 +77,24 @@ async def for_clients_only(certificate: Path, key: Path, by: Path, by_key: Path)
     # The authorities of a rotation have the same name, and differ only in the identifier of their key.
     extensions = "keyUsage=critical,digitalSignature\nextendedKeyUsage=clientAuth\nauthorityKeyIdentifier=keyid\n"
     return await sign(key.parent, own, by, by_key, extensions)
+
+
+async def root_key_id(directory: Path, chain: str) -> str:
+    """Identifies the root of a chain in PEM, whether or not the chain includes it; empty if there is no certificate.
+
+    directory: for a temporary file. Raises: ProgramFailed, OSError.
+    """
+    if not (certificates := certificates_in(chain)):
+        return ""
+    file = directory / "last-of-chain.pem"
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    file.write_text(certificates[-1])
+    command = ["openssl", "x509", "-in", str(file), "-noout", "-issuer", "-ext"]
+    for extension in ("authorityKeyIdentifier", "subjectKeyIdentifier"):
+        issuer, _, rest = (await run([*command, extension], seconds=_OPENSSL_SECONDS)).partition("\n")
+        if found := _KEY_ID.search(rest):
+            return found[0].replace(":", "").lower()
+    return digest(issuer)
 
 
 class Signer:
@@ -157,13 +176,14 @@ class Signer:
                 trusted = ["-partial_chain", "-trusted", str(self._certificate)]
                 command = ["openssl", "verify", *trusted, "-untrusted", str(signed), str(issued)]
                 await run(command, seconds=_OPENSSL_SECONDS)
+            root = await root_key_id(self._directory, certificate)
         except (ProgramFailed, ValueError, ssl.SSLError) as error:
             if has_changed:
                 _log.warning("Secret %s cannot sign the authority of a lakebase: %s", self._secret, error)
             return ObservedSigner(
                 f"Secret {self._secret} has no key and certificate of an authority that may sign other authorities"
             )
-        return ObservedSigner(begins_ms=begins * 1000, ends_ms=ends * 1000)
+        return ObservedSigner(begins_ms=begins * 1000, ends_ms=ends * 1000, root_key_id=root)
 
 
 def _constraints(hosts: Sequence[str]) -> str:

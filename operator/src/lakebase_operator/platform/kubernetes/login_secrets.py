@@ -8,6 +8,7 @@ one yet. No other record is needed, and the next operator can continue.
 import asyncio
 import base64
 import re
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 
 import psycopg
@@ -155,6 +156,11 @@ class Logins:
         """Whether a host, with or without a port, is the read-write Service, under any DNS domain of a cluster."""
         parts = host.partition(":")[0].lower().rstrip(".").split(".")[:3]
         return parts == [naming.read_write(self._owner.name), self._owner.namespace, "svc"][: len(parts)]
+
+
+def stored_passwords(logins: Mapping[str, StoredLogin]) -> dict[str, str]:
+    """Returns the passwords that are in a Secret, by user. The others were just drawn."""
+    return {user: it.login.password for user, it in logins.items() if texts_of(it.secret).get("password")}
 
 
 def _hosts(key: str, text: str) -> list[str]:

@@ -14,7 +14,7 @@ from lakebase_operator.platform.kubernetes.custom_resources import read_branch, 
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import template
 from lakebase_operator.resources.kubernetes.templates import Defaults, Template
-from lakebase_operator.resources.shipper import stream_store
+from lakebase_operator.resources.shipper import bucket_of, stream_store
 from lakebase_operator.resources.site import Role
 
 
@@ -49,6 +49,10 @@ class PreviousSpec:
 
         as_written: the declared spec, or None if it is too large for the status. roles: those that have members.
         """
+        known, store = self.templates.get(Role.SHIPPER), stream_store(declared)
+        if known and known.storage and store and bucket_of(known.storage) != bucket_of(store):
+            # That pod would get the new URL with the old endpoint and keys.
+            del self.templates[Role.SHIPPER]
         if all(self._is_accepted(declared, role) for role in set(roles)):
             self._spec = as_written
             return None

@@ -32,6 +32,7 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.operations.sizes.step_types import SetRequests
+from lakebase_operator.plan.operations.standby.step_types import CompareLogins
 from lakebase_operator.plan.roles_model import DeclareRoles, SetClientCertificate
 from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.calls import call, outcome_of
@@ -45,6 +46,7 @@ from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.member_program import with_program
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.site import LocalSite
+from lakebase_operator.platform.local.source_logins import compare_with_source
 from lakebase_operator.platform.local.state_files import write_status
 from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
@@ -86,7 +88,11 @@ class Applier:
                 return await self._declare(cluster, step)
             case DeclareRoles(member, entries=entries):
                 where, of_tenants = self._site.superuser_at(member), self._site.databases.passwords
-                return await declare_entries(where, entries, self._site.role_passwords.read, of_tenants)
+                return await declare_entries(
+                    where, entries, self._site.role_passwords.read, of_tenants, step.keeps_passwords
+                )
+            case CompareLogins():
+                return await compare_with_source(self._site, cluster.spec, step)
             case PointEndpoints(endpoints):
                 await asyncio.to_thread(self._point, cluster, endpoints)
             case SetClientCertificate():
@@ -193,6 +199,7 @@ class Applier:
             step.post_init_sql,
             superuser,
             knows_login,
+            stored_users=frozenset(passwords.stored(with_superuser=superuser is not None)),
             first_start=step.first_start,
             previous=previous,
             system_id=step.system_id,

@@ -67,6 +67,7 @@ class Jobs:
         self._jobs = {name: Job(directory, name) for name in JOBS}
         self._import_job = self._jobs[IMPORT_JOB]
         self._sql_file = self._jobs[VERIFICATION_JOB].scratch / "verify.sql"
+        self._sql_report = self._sql_file.with_name("sql-report")
 
     def seen(self) -> dict[str, ObservedJob]:
         """Returns the state of each job."""
@@ -81,7 +82,7 @@ class Jobs:
         seen = self.seen()
         if isinstance(step, RunJob):
             site = LocalSite(self._directory, self._settings)
-            asked = step.describe(cluster, JobSite(site, str(self._sql_file), BACKUP_RATE_MIB))
+            asked = step.describe(cluster, JobSite(site, str(self._sql_file), str(self._sql_report), BACKUP_RATE_MIB))
             if asked.name not in seen:
                 self._jobs[asked.name].start(asked.key, partial(self._carry_out, cluster, asked))
         elif (last := seen.get(IMPORT_JOB)) is None or last.key != step.key or last.state is JobState.FAILED:
@@ -109,6 +110,10 @@ class Jobs:
         await self._make_scratch(job)
         if asked.sql:
             write_durably(self._sql_file, asked.sql)
+        if asked.has_sql_report:
+            self._sql_report.touch(mode=0o600)
+            if engine.postgres_user:
+                shutil.chown(self._sql_report, engine.postgres_user)
         if asked.starts_majors:
             command += [f"--postgres-bin={found}" for major in asked.starts_majors if (found := engine.bin_dir(major))]
             command.append(f"--vfs-library={engine.vfs_library}")
@@ -120,7 +125,7 @@ class Jobs:
             return ""
         report = job.scratch / "report.json"
         await self._run_on(job, [*command, f"--report={report}"], environment)
-        return report.read_text(errors="replace")
+        return (self._sql_report if asked.has_sql_report else report).read_text(errors="replace")
 
     def _programs_of(self, major: int) -> str:
         """Returns the directory of a major's programs. Raises: ProgramFailed if this machine has none."""

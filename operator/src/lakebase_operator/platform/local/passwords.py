@@ -32,6 +32,12 @@ class Passwords:
         # Unlike Path.exists, os.access does not raise when permission is denied.
         return not all(os.access(file, os.F_OK) for file in files)
 
+    def stored(self, *, with_superuser: bool) -> dict[str, str]:
+        """Returns the passwords that have a file, by user. Raises: FileDamaged."""
+        login = self.application()
+        found = {login.user: login.password} if login is not None else {}
+        return found | {SUPERUSER: self.superuser()} if with_superuser and self._superuser_file.exists() else found
+
     def superuser(self) -> str:
         """Returns the superuser's stored password, or a new random one if none is stored.
 

@@ -60,6 +60,10 @@ class RolePasswords:
         except OSError as error:
             raise NoPassword(f"{self._directory / name}: {error.strerror}") from error
 
+    async def stored(self, name: str, role: str) -> str | None:
+        """Like `read`, but None in place of a new password."""
+        return await self.read(name, role) if _version(self._directory / name) else None
+
     def _read(self, file: Path) -> str:
         if not file.exists() and not file.is_symlink():
             self._directory.mkdir(mode=0o700, exist_ok=True)

@@ -29,6 +29,7 @@ ANNOTATION_SQL = f"{naming.API_GROUP}/verify-sql"
 """On a verification's pod: `backup.verify.sql`. The kubelet makes a file of it, so that no shell ever sees the text."""
 _SQL_DIRECTORY = "/etc/lakebase-verify"
 _SQL_FILE = "verify.sql"
+_SQL_REPORT = "/tmp/sql-report"
 _COPIES = "/lakebase-engine"
 _COPIED_LIBRARY = f"{_COPIES}/liblakebase_vfs.so"
 _COPY_ENGINE = f'cp "$(command -v lakebase)" {_COPIES}/lakebase; cp {PodSite.vfs_library} {_COPIED_LIBRARY}'
@@ -56,7 +57,7 @@ def job_pod(
 ) -> Object:
     """Returns the pod. A job that runs PostgreSQL has the computes' image, for their extensions and locales."""
     spec = cluster.spec
-    job = describe(cluster, JobSite(PodSite(spec.object_storage.url), f"{_SQL_DIRECTORY}/{_SQL_FILE}"))
+    job = describe(cluster, JobSite(PodSite(spec.object_storage.url), f"{_SQL_DIRECTORY}/{_SQL_FILE}", _SQL_REPORT))
     runs_postgres = job.starts_majors or job.converts_majors
     image = spec.postgres.image if runs_postgres and spec.postgres.image else defaults.engine_image
     copies_engine = bool(job.starts_majors) and image != defaults.engine_image
@@ -99,9 +100,12 @@ def _command(job: JobDescription, *, copies_engine: bool) -> tuple[str, list[str
         arguments.insert(0, PodSite.postgres_bin_dir(job.converts_majors[-1]))
     if job.has_report:
         script += '\n[ -w /dev/stdout ] && set -- "$@" --progress-to /dev/stdout'
-        options += " --report /dev/termination-log"
+        options += "" if job.has_sql_report else " --report /dev/termination-log"
     if job.certificate_of:
         options += f" --tls-dir {CERTIFICATES} --tls-name own"
+    if job.has_sql_report:
+        # Copied only after a success: with any message, Kubernetes would not keep the end of a failed job's log.
+        return f'{script}\nlakebase "$@" {options}\ncat {_SQL_REPORT} >/dev/termination-log\n', arguments
     return f'{script}\nexec lakebase "$@" {options}\n', arguments
 
 

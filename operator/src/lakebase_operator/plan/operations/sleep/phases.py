@@ -45,6 +45,7 @@ _NEED_PRIMARY = (
     RequestKind.RESTORE,
     RequestKind.UNDO,
     RequestKind.UPGRADE,
+    RequestKind.HANDOVER,
 )
 
 

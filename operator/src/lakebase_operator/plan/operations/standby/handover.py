@@ -8,14 +8,16 @@ from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import Refusal
 from lakebase_operator.api.stream import STREAMING, Handover, HandoverPhase, StreamStatus
 from lakebase_operator.plan.branch.clean_stop import stop_log
+from lakebase_operator.plan.branch.pooler_pause import pause_poolers
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import has_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pending_request, refuse
+from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pending_request, postpone, refuse
 from lakebase_operator.plan.core.seal import shipper_report
 from lakebase_operator.plan.model import JobState, RemoveJob, Request, RequestKind
 from lakebase_operator.plan.operations.standby.jobs import follow_job
+from lakebase_operator.plan.operations.standby.status import is_current
 from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, CancelEndJob, EndStreamJob
 from lakebase_operator.resources.shipper import shipper_name, stream_store
 
@@ -42,9 +44,11 @@ def drive_handover(draft: Draft, log: Log) -> None:
         _store(draft, state, Handover(phase=HandoverPhase.ENDED, number=report.handover))
     elif (lost := _of_job(draft, state)) and (store := stream_store(draft.spec)):
         _store(draft, state or StreamStatus(url=store.url, shipper=shipper_name(draft.name)), lost)
-    elif request is not None and (why := _obstacle(draft, log, request)):
+    elif request is not None and (why := _obstacle(draft, request)):
         refuse(draft, request, why)
-    elif request is not None and state is not None and report is not None:
+    elif request is not None and (awaited := _awaited(draft, log)):
+        postpone(draft, request, awaited)
+    elif request is not None and state is not None and report is not None and pause_poolers(draft):
         _begin(draft, state, request, max(report.handover, state.cancelled) + 1)
 
 
@@ -59,7 +63,7 @@ def _of_job(draft: Draft, state: StreamStatus | None) -> Handover | None:
     return Handover(phase=HandoverPhase.CANCEL, number=int(number), problem="the operator's status was lost")
 
 
-def _obstacle(draft: Draft, log: Log, request: Request) -> str:
+def _obstacle(draft: Draft, request: Request) -> str:
     stored = draft.stored
     if request.kind is RequestKind.CANCEL_HANDOVER:
         return "no handover is under way"
@@ -67,14 +71,17 @@ def _obstacle(draft: Draft, log: Log, request: Request) -> str:
         return "the request is older than five minutes: ask again"
     if stream_store(draft.spec) is None:
         return "declare spec.backup.stream first"
-    if stored.sleep is not None:
-        return "the lakebase sleeps: connect to it first"
     if not stored.holds(STREAMING):
         return "the stream is not current: see the condition Streaming"
-    if why := held_by(draft, Work.BEGIN_RESTORE):
-        return why
-    is_steady = has_primary(draft) and log.term == stored.term and not stored.failover and not draft.is_bootstrapping
-    return "" if is_steady else "the primary is changing, or does not answer: try again"
+    return held_by(draft, Work.BEGIN_RESTORE)
+
+
+def _awaited(draft: Draft, log: Log) -> str:
+    """What has to happen before writes stop; empty if nothing. The pending request wakes a lakebase that sleeps."""
+    stored, report = draft.stored, shipper_report(draft)
+    if stored.sleep or stored.failover or draft.is_bootstrapping or log.term != stored.term or not has_primary(draft):
+        return f"a primary of {draft.name}"
+    return "" if report is not None and is_current(draft, report) else "the stream to catch up"
 
 
 def _begin(draft: Draft, state: StreamStatus, request: Request, number: int) -> None:

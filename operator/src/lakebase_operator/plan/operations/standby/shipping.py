@@ -12,7 +12,7 @@ from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.seal import awaits_stream, shipper_report, ships_other_log
 from lakebase_operator.plan.model import RemoveMember
 from lakebase_operator.plan.operations.standby.status import is_current
-from lakebase_operator.resources.shipper import shipper, shipper_name, stream_store
+from lakebase_operator.resources.shipper import BUCKET_LABEL, bucket_of, shipper, shipper_name, stream_store
 
 LAST_WAL_MS_MAX = 60_000
 """The sleep of page servers and safekeepers waits this long for the shipper. Later, only a backup takes the last commits."""
@@ -30,7 +30,8 @@ def keep_stream(draft: Draft, log: Log) -> None:
         if name in draft.observed.members:
             draft.do(RemoveMember(name, volume=True))
         return
-    if ships_other_log(draft):
+    member, bucket = draft.observed.members.get(name), bucket_of(store)
+    if ships_other_log(draft) or (member is not None and member.labels.get(BUCKET_LABEL, bucket) != bucket):
         # A restart would leave it running if the platform refuses the next pod.
         draft.do(RemoveMember(name, volume=True))
         return

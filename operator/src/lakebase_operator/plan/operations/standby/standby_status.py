@@ -2,7 +2,7 @@
 
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import Condition
-from lakebase_operator.api.stream import STANDBY_PHASE, STREAMING, StandbyStatus
+from lakebase_operator.api.stream import LOGINS_MATCH, STANDBY_PHASE, STREAMING, StandbyStatus
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 
 LAG_MS_MAX = 60_000
@@ -19,6 +19,9 @@ def describe_standby(draft: Draft, state: StandbyStatus) -> None:
         Condition.of("Ready", is_ready, STANDBY_PHASE if is_ready else reason, "" if is_ready else text),
         Condition.of(STREAMING, reason == "StreamCurrent", reason, text),
     ]
+    if state.compared_ms:
+        problem = state.login_problem
+        conditions.append(Condition.of(LOGINS_MATCH, not problem, "LoginsDiffer" if problem else "SameLogins", problem))
     if (signer := observed.certificates.signer) is not None and signer.problem:
         conditions.append(Condition.of("Certificates", False, "SignerUnusable", signer.problem[:MESSAGE_CHARACTERS]))
     if observed.mistake:

@@ -1,10 +1,10 @@
 """The condition `Streaming`. It affects neither `Ready` nor the phase: clients are served without a stream."""
 
 from lakebase_operator.api.quantities import format_duration
-from lakebase_operator.api.status import Condition
+from lakebase_operator.api.status import ClusterStatus, Condition
 from lakebase_operator.api.stream import HANDED_OVER, STREAMING, HandoverPhase, ShipperReport, sealed_text
-from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
-from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
+from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.core.seal import SILENT_MS_MAX, shipper_report
 from lakebase_operator.resources.shipper import shipper_name, stream_store
@@ -19,8 +19,22 @@ def is_current(draft: Draft, report: ShipperReport) -> bool:
     return _judge_report(draft, report)[0] == _CURRENT
 
 
-def _conditions(draft: Draft, _log: Log) -> list[Condition]:
-    stored = draft.stored
+def _conditions(draft: Draft, log: Log) -> list[Condition]:
+    found = _streaming(draft, log)
+    if draft.kind is Kind.MAIN and draft.spec.standby and draft.spec.backup is None and not draft.stored.sealed_by:
+        text = "nothing that was written since the promotion is backed up: declare spec.backup"
+        found.append(Condition.of("BackedUp", False, "NoBackupYet", text))
+    return found
+
+
+def _streaming(draft: Draft, log: Log) -> list[Condition]:
+    stored, report = draft.stored, shipper_report(draft)
+    by = stored.sealed_by or (report and report.sealed_by)
+    if by and draft.spec.paused and not (stored.is_fenced and log.is_fenced(stored.term, NOBODY)):
+        text = (
+            f"the standby {by} has taken over, but spec.paused keeps this lakebase from fencing itself: set it to false"
+        )
+        return [Condition.of(STREAMING, False, "SealedButPaused", text)]
     if stored.sealed_by:
         return [Condition.of(STREAMING, False, "StreamSealed", sealed_text(stored.sealed_by))]
     if stored.handover is not None:
@@ -76,6 +90,10 @@ def _judge_report(draft: Draft, report: ShipperReport) -> tuple[str, str]:
     return _CURRENT, ""
 
 
+def _is_handing_over(status: ClusterStatus) -> bool:
+    return status.handover is not None and status.handover.phase is not HandoverPhase.ENDED
+
+
 STREAM = Reporter(
-    conditions=_conditions, is_busy=lambda it: it.handover is not None and it.handover.phase is not HandoverPhase.ENDED
+    conditions=_conditions, is_urgent=lambda it: _is_handing_over(it) or it.is_being_promoted, is_busy=_is_handing_over
 )

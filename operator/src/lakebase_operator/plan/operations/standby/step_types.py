@@ -1,8 +1,8 @@
 """The jobs of a standby, and of a handover to it. They have only the keys to the backups' store."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from lakebase_operator.api.backup import Backup, BackupStorage
+from lakebase_operator.api.backup import Backup, BackupStorage, Verify
 from lakebase_operator.api.bootstrap import Standby
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.majors import MAJORS
@@ -11,6 +11,7 @@ from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.resources.backup import VERIFICATION_JOB, verification_arguments
 from lakebase_operator.resources.job import ExpectedLine, JobDescription, JobSite, Priority
+from lakebase_operator.resources.source_logins import logins_statement
 
 STANDBY_JOB = "standby"
 
@@ -57,7 +58,10 @@ class SealJob(RunJob):
 
 @dataclass(frozen=True)
 class StandbyVerificationJob(RunJob):
-    """`lakebase backup prove` of the newest backup and its stream, with the standby's image and parameters."""
+    """`lakebase backup prove` of the newest backup and its stream, with the standby's image and parameters.
+
+    Its message says how clients log in to the source (`logins.py`).
+    """
 
     standby: Standby
     key: str
@@ -65,7 +69,8 @@ class StandbyVerificationJob(RunJob):
     def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
         """The source may be upgraded at any time, so the job gets all majors."""
         standby = self.standby
-        backup = Backup(to=BackupStorage(url=standby.source), verify=standby.verify)
+        verify = standby.verify or Verify.model_construct(sql="", database="postgres")
+        backup = Backup(to=BackupStorage(url=standby.source)).model_copy(update={"verify": verify})
         arguments = verification_arguments(backup, cluster.spec, standby.of, (1, 1), where.sql_file)
         return JobDescription(
             name=VERIFICATION_JOB,
@@ -73,7 +78,8 @@ class StandbyVerificationJob(RunJob):
             arguments=[it for it in arguments if it != "--of="],
             backup_store=standby.storage,
             starts_majors=MAJORS,
-            sql="" if standby.verify is None else standby.verify.sql,
+            sql=verify.sql + logins_statement(cluster.spec, where.sql_report_file),
+            has_sql_report=True,
             priority=Priority.LOW,
             scratch_size="6Gi",  # Its caches take 3 GiB, and it replays up to 1 GiB of WAL.
         )
@@ -131,6 +137,23 @@ class CancelEndJob(RunJob):
 
 
 StreamJob = StreamLookJob | SealJob | StandbyVerificationJob | EndStreamJob | CancelEndJob
+
+
+@dataclass(frozen=True)
+class CompareLogins:
+    """Compares the stored passwords and the declared authority with the source's. It is no job: the platform does it."""
+
+    found: str | None = field(repr=False)
+    """The message of a verification, which the platform keeps; None for the one that it has."""
+
+
+@dataclass(frozen=True)
+class LoginsReply:
+    """Answer to CompareLogins, with the names of users."""
+
+    missing: tuple[str, ...] = ()
+    differing: tuple[str, ...] = ()
+    has_other_authority: bool = False
 
 
 def no_stream(standby: Standby) -> str:

@@ -20,8 +20,9 @@ from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pending_request, refuse
 from lakebase_operator.plan.model import JobState, RemoveJob, Request, RequestKind
-from lakebase_operator.plan.operations.standby.identity import is_promoted_from, promoted_uuid
+from lakebase_operator.plan.operations.standby.identity import is_promoted_from, is_promotion_of, promoted_uuid
 from lakebase_operator.plan.operations.standby.jobs import follow_job
+from lakebase_operator.plan.operations.standby.logins import follow_logins, take_logins
 from lakebase_operator.plan.operations.standby.standby_status import describe_standby
 from lakebase_operator.plan.operations.standby.step_types import (
     STANDBY_JOB,
@@ -143,8 +144,9 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     key = f"look-{state.looked_ms}-{observed.generation}-{age_ms // JOB_MS_MAX}"
     job = follow_job(draft, STANDBY_JOB, StreamLookJob(declared, key) if is_due else None)
     has_failed = age_ms >= FIRST_LOOK_MS_MAX if job is None else job.state is JobState.FAILED
-    # A stream that can be read decides, since the authority may be left from an earlier move in the same direction.
-    if has_failed and not state.looked_ms and is_promoted_from(declared, observed.identity_hint):
+    # A new resource waits for the stream, since the authority may be left from an earlier move in the same direction.
+    is_own = is_promotion_of(declared, draft.cluster.metadata.uid, observed.identity_hint)
+    if has_failed and not state.looked_ms and is_own:
         return _sealed(draft, state.but(cluster=observed.identity_hint), "the stream was sealed earlier")
     if job is None:
         return state
@@ -197,27 +199,37 @@ def _follow_seal(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
 
 
 def _sealed(draft: Draft, state: StandbyStatus, seal: str) -> StandbyStatus:
-    draft.grant(standby=state.but(seal=seal, promotion=""))
+    state = state.but(seal=seal, promotion="", sealed_ms=draft.observed.now_ms)
+    draft.grant(standby=state)
     draft.event("Promoted", f"this lakebase takes over: {seal}")
-    return state.but(seal=seal, promotion="")
+    return state
 
 
 def _follow_verification(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
     if declared.prove is VerificationInterval.NEVER:
         follow_job(draft, VERIFICATION_JOB, None)
-        return state.but(verification_problem="")
+        return state.but(verification_problem="", compared_ms=0, login_problem="")
     if state.verification_problem and draft.stored.observed_generation != draft.observed.generation:
         # The new manifest may have the cure.
         return state.but(verification_ms=0, verification_problem="")
     age_ms = draft.since_ms(state.verification_ms or state.since_ms)
-    pause_ms = VERIFICATION_RETRY_MS if state.verification_problem else _VERIFICATION_DAYS[declared.prove] * DAY_MS
+    # Logins that differ may be corrected at the source, which only a verification sees.
+    days = 1 if state.login_problem else _VERIFICATION_DAYS[declared.prove]
+    pause_ms = (
+        0 if state.is_verification_due else VERIFICATION_RETRY_MS if state.verification_problem else days * DAY_MS
+    )
     overdue_ms = age_ms - pause_ms if state.verification_ms else age_ms
     # A promotion needs the processors and the quota.
-    is_due = overdue_ms >= 0 and state.reach is not None and not state.promotion
+    is_due = overdue_ms >= 0 and state.reach is not None and not state.promotion and not state.seal
     key = f"verify-{state.verification_ms}-{draft.observed.generation}-{overdue_ms // _VERIFICATION_MS_MAX}"
     job = follow_job(draft, VERIFICATION_JOB, StandbyVerificationJob(declared, key) if is_due else None)
     if job is None:
-        return state
+        return follow_logins(draft, state)
+    if job.state is JobState.SUCCEEDED:
+        state, is_taken = take_logins(draft, state, job.message)
+        if not is_taken:
+            return state
+    state = state.but(is_verification_due=False)
     problem = (job.message or "the job failed without a message") if job.state is JobState.FAILED else ""
     draft.event("ProofFailed" if problem else "BackupProven", problem or "the stream is sound", warning=bool(problem))
     return state.but(verification_ms=draft.observed.now_ms, verification_problem=problem[:REASON_CHARACTERS])
