@@ -18,14 +18,13 @@ from simulated_nodes.simulation import Simulation
 _ORDER = (
     # No operator may run yet: it would start the lakebases of these manifests.
     *("test_branch_manifests", "test_manifests", "test_role_secrets"),
+    "test_standby",
     # The lakebase `demo` may not exist yet.
     *("test_many", "test_names"),
     # These share one lakebase. The first expects that it has had no failover, and the last deletes its namespace.
     *("test_branches", "test_databases", "test_networks", "test_faults", "test_deletion"),
     # These share the next one. The first changes its members for good, and the last deletes it.
     *("test_care", "test_restored"),
-    # It leaves a lakebase that never becomes ready, after which no other `demo` does.
-    "test_standby",
 )
 """The order of the modules. A new one needs its place here."""
 
