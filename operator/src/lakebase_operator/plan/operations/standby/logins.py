@@ -37,13 +37,12 @@ def _compare(draft: Draft, state: StandbyStatus, step: CompareLogins) -> tuple[S
 
 
 def _problem(reply: LoginsReply) -> str:
-    found = (
-        reply.differing and f"the password stored here is not the source's for {_names(reply.differing)}",
-        reply.missing and f"no password is stored here for {_names(reply.missing)}",
-        reply.has_other_authority
-        and "spec.certificateAuthority does not lead to the root that the source's clients trust",
-    )
-    return "; ".join(text for text in found if text)
+    found = {
+        f"the password stored here is not the source's for {_names(reply.differing)}": reply.differing,
+        f"no password is stored here for {_names(reply.missing)}": reply.missing,
+        "spec.certificateAuthority does not lead to the root that the source's clients trust": reply.has_other_authority,
+    }
+    return "; ".join(text for text, applies in found.items() if applies)
 
 
 def _names(users: tuple[str, ...]) -> str:
