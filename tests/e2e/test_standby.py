@@ -110,6 +110,7 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
         lambda: str(west.status()),
     )
     assert not verified.verification_problem
+    logins = west.condition("LoginsMatch")
     assert set(west.pods()) <= {"demo-standby", "demo-proof"}
     assert namespace.kubectl("get", "pvc", "--output=name").split() == ["persistentvolumeclaim/objectstore"]
 
@@ -138,3 +139,4 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
     west.wait_ready()
     login = namespace.kubectl("get", "secret", "demo-app", "--template={{.data.uri | base64decode}}")
     assert client(f"psql '{login}' -AtXc 'SELECT count(*) FROM written'") == str(len(stored))
+    assert logins.startswith("SameLogins"), logins
