@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 import yaml
 
-from lakebase_operator.api.manifest import parse_branch, parse_cluster
+from lakebase_operator.api.manifest import parse_branch, parse_cluster, parse_database
 from lakebase_operator.naming import API_GROUP
 from lakebase_testing.documents import TOP, anchors, blocks, documents, headings, prose
 
@@ -74,7 +74,7 @@ def manifests() -> Iterator[tuple[str, dict[str, object]]]:
 
 
 def _parse(manifest: dict[str, object]) -> object:
-    return parse_branch(manifest) if manifest["kind"] == "Branch" else parse_cluster(manifest)
+    return {"Branch": parse_branch, "Database": parse_database}.get(str(manifest["kind"]), parse_cluster)(manifest)
 
 
 def test_manifests_in_documents_are_valid() -> None:

@@ -67,7 +67,7 @@ NO_ROW_IN_ENGINE = {
     "this writer is fenced by its agent: the process ends",
 }
 NO_ROW_IN_OPERATOR = {
-    "Branches are not managed until crds/ and the chart of this version are installed: …",
+    "Databases are not applied: …",
     "a request to cancel a statement does not reach …: …",
     "changed passwords of declared roles go unnoticed: …",
     "event …: not posted: …",
@@ -77,6 +77,7 @@ NO_ROW_IN_OPERATOR = {
     "the routes of branches will not outlast a restart: …",
     "there is no page for browsers: port …: …",
     "what deleted branches have left is not removed yet: …",
+    "… are not managed until crds/ and the chart of this version are installed: …",
     "… cannot be started: …",
     "… is damaged: waiting for a route from the operator",
     "…: branches wait for their routes from the operator: …",
