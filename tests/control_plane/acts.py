@@ -14,6 +14,7 @@ from control_plane.loop import STORE, Operator
 from control_plane.safekeeper import Safekeeper
 from control_plane.sizes import AUTOSCALE
 from control_plane.world import HOUR_MS, World
+from lakebase_operator.api.maintenance import NOW
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import ClusterStatus
@@ -256,6 +257,25 @@ def _declare_features(world: World, first: int, second: int) -> None:
     )
 
 
+def _maintain(world: World, first: int, second: int) -> None:
+    """A new image, a new parameter or a requested restart; or another lakebase takes the turn, or gives it back."""
+    maintenance = world.maintenance
+    if first % 5 < 2 and not world.site.local_proxy:
+        maintenance.image = f"engine:{world.draw()}"
+    elif first % 5 < 3:
+        world.declare(postgres={"parameters": {"max_connections": f"{200 + world.draw() % 10_000}"}})
+    elif first % 5 == 3:
+        world.ask(RequestKind.RESTART, "" if second % 3 else NOW)
+    elif not world.site.local_proxy:
+        maintenance.has_turns, maintenance.is_turn_free = True, second % 2 == 0
+
+
+def _next_hour(world: World, _: int, __: int) -> None:
+    """The maintenance window opens or closes."""
+    world.now += HOUR_MS - world.now % HOUR_MS
+    world.tick()
+
+
 def _reshard(world: World, first: int, _: int) -> None:
     """The user declares another number of page servers, or takes a change back."""
     world.declare_shards(1 + first % 4)
@@ -462,6 +482,8 @@ ACTS: Mapping[str, Callable[[World, int, int], None]] = {
     "load": _load,
     "declare": _declare,
     "declare features": _declare_features,
+    "maintain": _maintain,
+    "next hour": _next_hour,
     "reshard": _reshard,
     "fence or pause": _fence_or_pause,
     "kill": _kill,

@@ -107,6 +107,8 @@ class Operator:
     """The version that the list was last asked for, and the time."""
     restore_asked: tuple[str, int] = ("", 0)
     """The pending request for a restore, and when this operator first saw it."""
+    image: str = ""
+    """The image in force at the last observation."""
     was_store_away: bool = False
     was_migrating: bool = False
     """These two: what was true at the last observation, for the rules. A migration counts only if its primary could be asked."""

@@ -19,7 +19,7 @@ from lakebase_operator.plan.branch.lost_page_servers import QUICK_ENDS_MAX
 from lakebase_operator.plan.model import EnsureMember, ObservedMember
 from lakebase_operator.plan.reports import ComputeRole, PageServerReport
 from lakebase_operator.resources.member_manifest import Manifest
-from lakebase_operator.resources.site import Role
+from lakebase_operator.resources.site import ENGINE_ROLES, Role
 
 _RESTART_MS = 200
 """After this time the platform restarts a page server that has ended."""
@@ -45,6 +45,10 @@ class Members:
         self.manifests: dict[str, Manifest] = {}
         self.revisions: dict[str, str] = {}
         """What each process was started with."""
+        self.images: dict[str, str] = {}
+        """The same for the members of the engine."""
+        self.image = "engine:0"
+        """The image in force for the operator that observes or calls."""
         self.links_cut: set[tuple[str, str]] = set()
         """Pairs of a compute and a safekeeper."""
         self.held: set[str] = set()
@@ -121,13 +125,15 @@ class Members:
             raise Violation(f"{loop} starts {name}, which is a member of {self.owners[name]}")
         present = self.by_name.get(name)
         runs = present is not None and (isinstance(present, Proxy | Shipper) or present.running)
-        is_outdated = self.revisions.get(name, manifest.revision) != manifest.revision
+        is_outdated = self.revisions.get(name, manifest.revision) != manifest.revision or self._has_other_image(name)
         if runs and is_outdated and not step.restarts:
             return
         self.manifests[name] = manifest
         if name in self.held or (isinstance(present, Safekeeper) and present.lost) or not self.nodes.schedule(manifest):
             return
         self.revisions[name], starts = manifest.revision, is_outdated or not runs
+        if manifest.role in ENGINE_ROLES:
+            self.images[name] = self.image
         match manifest.role:
             case Role.SAFEKEEPER:
                 if name not in self.safekeepers or not self.safekeepers[name].disk:
@@ -163,7 +169,7 @@ class Members:
         if safekeeper is not None and safekeeper.lost:
             self.forgotten.append(safekeeper)
         self.nodes.remove(name)
-        for known in (self.page_servers, self.proxies, self.shippers, self.manifests, self.owners):
+        for known in (self.page_servers, self.proxies, self.shippers, self.manifests, self.owners, self.images):
             known.pop(name, None)
 
     def give_map(self, agent: Agent, version: int, shards: tuple[int, ...]) -> None:
@@ -178,6 +184,9 @@ class Members:
         server.list_version, server.main = listed.version, listed.main
         if listed.get(server.branch) is None:
             server.running, server.since_ms = False, now
+
+    def _has_other_image(self, name: str) -> bool:
+        return self.images.get(name, self.image) != self.image
 
     def _ensure_compute(self, manifest: Manifest, now: int, *, is_outdated: bool) -> None:
         name, writer, branch = manifest.name, manifest.labels["writer"], manifest.labels["branch"]
@@ -286,7 +295,7 @@ class Members:
             ended_ms=0 if running else now - process.since_ms,
             running_ms=now - process.since_ms if running else 0,
             quick_ends=process.quick_ends if isinstance(process, PageServer) else 0,
-            revision=self.revisions.get(name, ""),
+            revision=self.revisions.get(name, "") + " (other pod)" * self._has_other_image(name),
             digest=manifest.digest if manifest else "",
             labels=manifest.labels if manifest else {},
             disk="" if isinstance(process, Proxy | Shipper) else process.disk,

@@ -10,6 +10,7 @@ from random import Random
 from control_plane.acts import ACTS, BACKUP, DEEPLY_SLEEPY, SLEEPY
 from control_plane.clusters import demo
 from control_plane.sizes import AUTOSCALE
+from control_plane.maintenance import WINDOW
 from control_plane.violation import Violation
 from control_plane.world import Planner, World
 from lakebase_operator.plan.client_model import Sessions
@@ -77,13 +78,12 @@ _BUSY = {**FAILOVERS.always, "rounds": 40, "rough rounds": 30, "reset status": 4
 RESHARDING = Mix({}, {**_BUSY, "reshard": 16, "page server fault": 8})
 SLEEP = Mix({"compute": SLEEPY, "pooler": {}}, {**_BUSY, **_CLIENTS})
 BRANCHES = Mix({"compute": {"replicas": 1}}, _ROUNDS, _BRANCHING)
+_OF_OTHER_MIXES = ("upgrade", "rehearse", "migrate", "store outage", "maintain", "next hour", *_SIZING)
 EVERYTHING = Mix(
     {**SLEEP.spec, "backup": BACKUP},
     {**_ROUNDS, "quiet": 6, "night": 6, "declare branch": 3, "whole restore": 5},
     {
-        **dict.fromkeys(
-            (it for it in ACTS if it not in ("upgrade", "rehearse", "migrate", "store outage", *_SIZING)), 1
-        ),
+        **dict.fromkeys((it for it in ACTS if it not in _OF_OTHER_MIXES), 1),
         "restore": 3,
         "reshard": 3,
         "back up": 3,
@@ -112,7 +112,13 @@ SURROUNDINGS = Mix(
     {**_ROUNDS, "store outage": 6, "migrate": 10, "declare": 5, "whole restore": 2, "client": 4},
     {**dict.fromkeys(_BRANCHING, 1), "night": 6, "upgrade": 1, "kill primary": 1, "lose call": 1},
 )
+WINDOWS = Mix(
+    {**STORAGE_SLEEP.spec, "maintenance": WINDOW},
+    {**EVERYTHING.always, "maintain": 12, "next hour": 3},
+    {**EVERYTHING.sometimes, "upgrade": 1, "kill primary": 3},
+)
 MIXES = {
+    "windows": WINDOWS,
     "surroundings": SURROUNDINGS,
     "upgrades": UPGRADES,
     "failovers": FAILOVERS,
@@ -166,6 +172,9 @@ def run(world: World, acts: Sequence[Act], heal: Callable[[World], None] = World
     world.converge()
     if world.cluster.spec.compute.autoscale and not world.site.local_proxy:
         world.until("sized", lambda: not any(next(world.sizes.differences(it), "") for it in world.loops))
+    if world.cluster.spec.maintenance:
+        world.open_window()
+        world.converge()
     if world.cluster.spec.compute.sleep_after:
         for loop in world.loops:
             loop.sessions = ()

@@ -17,6 +17,7 @@ from control_plane.clusters import demo
 from control_plane.convergence import Convergence
 from control_plane.jobs import Jobs
 from control_plane.loop import STORE, TICK_MS, Call, Loop, Operator
+from control_plane.maintenance import Maintenance
 from control_plane.members import Members
 from control_plane.page_service import ShardMaps
 from control_plane.rules import Rules
@@ -39,6 +40,7 @@ from lakebase_operator.plan.model import (
     Applied,
     ClusterDescription,
     CreateLog,
+    EnsureMember,
     Event,
     Fence,
     Observed,
@@ -53,6 +55,7 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.operations.sizes.rule import size_of
+from lakebase_operator.plan.operations.maintenance.held import held_values
 from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeReport, LastReport, MigrationReport, SafekeeperReport
@@ -86,6 +89,7 @@ class World:
         self.storage = Storage()
         self.members = members = Members(self.storage, self.id)
         self.jobs = Jobs(self.storage, members.stream)
+        self.maintenance = Maintenance(members)
         self.host = Loop(cluster.metadata.name, used_ms=self.now)
         self.branches: dict[str, Loop] = {}
         self.request: Request | None = None
@@ -226,6 +230,9 @@ class World:
             return
         status = operator.stored.status if operator.stored else ClusterStatus()
         loop, host, members, now = operator.loop, operator.host, self.members, self.now
+        fleet = self.maintenance.fleet(loop.name, status)
+        held = held_values(self.cluster.spec, status if host is None else host.status, fleet)
+        operator.image = members.image = fleet.engine_image if held is None else held.engine_image
         seen = members.seen(loop.name, now)
         self.rules.writers.note_health(now)
         self.rules.writers.note_gone({status.primary} - set(seen), now)
@@ -268,6 +275,7 @@ class World:
             migrations=operator.poll_migrations(migrations, status, now),
             successor_description=operator.describe(self.storage, "successor", starting, None),
             endpoints=loop.endpoints,
+            fleet=fleet,
             request=operator.request,
             host=host,
             declared_branches=operator.declared,
@@ -288,6 +296,7 @@ class World:
         self.rules.writers.judge_plan(observed, decided, self.cluster.spec.failover.detection)
         self.rules.judge_plan(loop, observed, decided)
         self.rules.judge_surroundings(operator, observed, decided)
+        self.maintenance.judge_plan(self.cluster.spec, observed, decided, was_reset=self.host.was_reset)
         self.events += decided.events
         self.calls += [
             Call(operator, operator.life, it, operator.grants_seen, operator.read_at) for it in decided.steps
@@ -318,6 +327,10 @@ class World:
             return Outcome(Result.UNKNOWN)
         if isinstance(call.step, WriteStatus):
             return self._store(call.operator.loop, call.step)
+        if isinstance(call.step, EnsureMember):
+            self.members.image = call.operator.image
+            is_held = self.cluster.spec.maintenance is not None and not self.host.was_reset
+            self.maintenance.judge_image(call.step, call.operator.image, is_held=is_held)
         try:
             return Outcome(Result.DONE, answer=self.steps.carry_out(call, self.now))
         except Refused as refused:
@@ -346,6 +359,8 @@ class World:
             "wake": status.is_waking,
             "pause": status.pause,
             "backup": status.backup and status.backup.backups.running,
+            "waiting restarts": status.maintenance and status.maintenance.waiting,
+            "rollout": status.maintenance and status.maintenance.rollout,
             "reshard": status.resharding,
             "resize": len({size_of(it.compute_size) for it in self.host.history[-2:] if it.compute_size}) > 1,
             "failover": status.failover and not status.is_waking,
@@ -445,6 +460,25 @@ class World:
         for loop in loops:
             loop.waiting += 1
         self.until("served", lambda: not any(loop.waiting for loop in loops))
+
+    def open_window(self) -> None:
+        """Skips to the next odd hour, and runs rounds until all that waited has been carried out."""
+        self.now += 2 * HOUR_MS - (self.now + HOUR_MS) % (2 * HOUR_MS)
+        self.maintenance.is_turn_free = True
+        for agent in self.agents.values():
+            agent.is_cordoned = False
+
+        def is_done() -> bool:
+            states = [
+                loop.status.maintenance for loop in self.loops if loop.status.phase in ("Ready", "Degraded", "Asleep")
+            ]
+            # A safekeeper that stays only for a kept state is never restarted.
+            used = {*self.agents, *self.page_servers, *(grant.name for grant in self.status.safekeepers)}
+            is_current = all(it == self.maintenance.image for name, it in self.members.images.items() if name in used)
+            return is_current and not any(it and (it.waiting or it.rollout) for it in states)
+
+        self.rounds(2)
+        self.until("without waiting restarts", is_done, ticks=4)
 
     def heal(self) -> None:
         """Ends all faults. Sent calls are lost, and the lakebase is neither fenced nor paused."""

@@ -126,6 +126,25 @@ def test_page_servers_split_and_merge_while_clients_write(lakebase: LocalLakebas
     assert lakebase.postmaster(before.primary) == postmaster
 
 
+@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
+def test_restarts_wait_for_the_window_unless_they_are_asked_for_now(lakebase: LocalLakebase) -> None:
+    """The window opens in twelve hours. `up` does not wait for it."""
+    before = lakebase.declare(maintenance={"window": f"0 {(time.gmtime().tm_hour + 12) % 24} * * *"})
+    members = {it.name: lakebase.process(it.name) for it in (*before.computes, *before.safekeepers)}
+
+    lakebase.declare(postgres={"parameters": {"max_connections": "123"}})
+    assert "max_connections waits for the maintenance window" in " ".join(lakebase.command("status").stdout.split())
+    assert "--now" in lakebase.command("restart").stdout
+    assert {name: lakebase.process(name) for name in members} == members
+    with load(lakebase):
+        lakebase.command("restart", "--now")
+
+    assert all(lakebase.process(name) != process for name, process in members.items())
+    with lakebase.connect() as connection:
+        assert value(connection, "show max_connections") == "123"
+    assert lakebase.declare(maintenance=None).maintenance is None
+
+
 @pytest.mark.promise("An idle lakebase sleeps without computes, and a client wakes it with all its rows")
 def test_an_idle_lakebase_sleeps_until_a_client_connects(lakebase: LocalLakebase) -> None:
     """The computes go with their disks, so every row then comes from the page servers."""

@@ -27,6 +27,7 @@ def unsettled(status: ClusterStatus, generation: int) -> list[str]:
 def _open_operations(status: ClusterStatus) -> Iterator[str]:
     operations = {
         "a change of the writer": status.failover or status.restarted_term,
+        "a rollout": status.maintenance and status.maintenance.rollout,
         "a pause of the poolers": status.pause,
         "a change of the shards": status.resharding,
         "a restore": status.restore or status.reopening,

@@ -67,6 +67,9 @@ spec:
             - {name: LAKEBASE_NETWORK_POLICIES, value: {{ .Values.networkPolicies.enabled | quote }}}
             - {name: LAKEBASE_POD_USER, value: {{ include "lakebase-operator.user" . | quote }}}
             - {name: LAKEBASE_CLUSTER_DOMAIN, value: {{ .Values.clusterDomain | quote }}}
+            {{- with (.Values.rollouts | default dict).atOnce }}
+            - {name: LAKEBASE_ROLLOUTS_AT_ONCE, value: {{ . | int | quote }}}
+            {{- end }}
             {{- if .Values.readNodes }}
             - {name: LAKEBASE_READS_NODES, value: "true"}
             {{- end }}

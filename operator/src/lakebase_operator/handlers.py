@@ -40,6 +40,7 @@ from lakebase_operator.platform.kubernetes.removal import begin_removals
 from lakebase_operator.platform.kubernetes.settings import Settings, read_settings
 from lakebase_operator.platform.kubernetes.tenancy import report_strays
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, lakebase_of, metadata
+from lakebase_operator.platform.kubernetes.turns import Turns
 from lakebase_operator.platform.kubernetes.watchdog import guard
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.measurements import Measurements, measure, read_port
@@ -62,6 +63,7 @@ _REQUEST_SECONDS = 10
 _VANISHED_SECONDS = 60.0
 _REMOVAL_SECONDS = 10.0
 _STRAYS_SECONDS = 3.0
+_TURNS_SECONDS = 2.0
 # Branches wait for their turn among themselves, so that fifty new ones delay no lakebase's round by more than a few of theirs.
 _BRANCHES_OBSERVED_MAX = 4
 UI_PORT = 8081
@@ -76,6 +78,7 @@ class Fleet(Collector):
         self._settings = settings
         self.objects = Objects(api, settings.namespaces, self._changed)
         self.nodes = Nodes(api)
+        self.turns = Turns(settings.rollouts_at_once)
         self._reconcilers: dict[tuple[str, str], tuple[str, ClusterReconciler, asyncio.Task[None]]] = {}
         self._branches: dict[tuple[str, str], tuple[BranchReconciler, asyncio.Task[None]]] = {}
         # The tasks of deleted Branches, until they have cleaned up.
@@ -95,6 +98,10 @@ class Fleet(Collector):
         is_gone = is_gone or "deletionTimestamp" in meta
         if is_gone and cast("Object", found["spec"]).get("deletionPolicy") != DeletionPolicy.DELETE:
             self._retained.add(uid)
+        if is_gone:
+            self.turns.gone(uid)
+        else:
+            self.turns.seen(found)
         await self.objects.ready()
         known = self._reconcilers.get(key)
         if is_gone and known is not None and known[0] != uid:
@@ -102,6 +109,8 @@ class Fleet(Collector):
             return
         if known is not None and (is_gone or known[0] != uid or known[2].done()):
             del self._reconcilers[key]
+            if known[0] != uid:
+                self.turns.gone(known[0])
             self._wake_branches(*key)
             known[2].cancel()
             await asyncio.wait({known[2]})
@@ -117,13 +126,25 @@ class Fleet(Collector):
         Such a reconciler would keep recreating pods that the garbage collector deletes. Raises: ApiFailed.
         """
         reconcilers = [reconciler.found for _, reconciler, _ in self._reconcilers.values()]
-        present: set[object] = set()
-        for namespace in self._settings.namespaces or ("",):
-            listed = await self._api.list("LakebaseCluster", namespace, "", only_metadata=True)
-            present |= {metadata(item)["uid"] for item in cast("list[Object]", listed["items"])}
+        present = {metadata(item)["uid"] for item in await self._listed()}
         for found in reconcilers:
             if metadata(found)["uid"] not in present:
                 await self.seen(found, True)
+
+    async def count_turns(self) -> None:
+        """Lets rollouts begin once the watch has reported every lakebase that exists, and so every turn. Raises: ApiFailed."""
+        if self.turns.at_once and not self.turns.knows_all:
+            listed = [it for it in await self._listed() if "deletionTimestamp" not in metadata(it)]
+            watched = {uid for uid, _, _ in self._reconcilers.values()}
+            self.turns.knows_all = all(metadata(it)["uid"] in watched for it in listed)
+
+    async def _listed(self) -> list[Object]:
+        """Returns the metadata of all lakebases. Raises: ApiFailed."""
+        found: list[Object] = []
+        for namespace in self._settings.namespaces or ("",):
+            listed = await self._api.list("LakebaseCluster", namespace, "", only_metadata=True)
+            found += cast("list[Object]", listed["items"])
+        return found
 
     async def remove_objects(self) -> None:
         """Empties the object storage of lakebases deleted with `deletionPolicy: Delete`, even while no operator was running."""
@@ -162,7 +183,9 @@ class Fleet(Collector):
 
     def _reconciler(self, found: Object, family: Family, host: ClusterReconciler | None = None) -> ClusterReconciler:
         share = self._share if host is None else self._share_of_branches
-        return ClusterReconciler(self._api, self.objects, self.nodes, found, self._settings, share, family, host)
+        return ClusterReconciler(
+            self._api, self.objects, self.nodes, found, self._settings, share, family, self.turns, host
+        )
 
     def _host(self, namespace: str, name: str) -> ClusterReconciler | None:
         """Returns the reconciler of a lakebase. One that has crashed has removed its keys, so it counts as none."""
@@ -376,6 +399,7 @@ async def _lead(fleet: Fleet, lease: Lease, settings: Settings, access: Access, 
             tasks.create_task(fleet.nodes.run())
         tasks.create_task(_watch(fleet, settings, access, ending))
         tasks.create_task(_every(_VANISHED_SECONDS, fleet.forget_vanished))
+        tasks.create_task(_every(_TURNS_SECONDS, fleet.count_turns))
         tasks.create_task(_every(_REMOVAL_SECONDS, fleet.remove_objects))
         tasks.create_task(_every(_STRAYS_SECONDS, fleet.report_stray_databases))
 

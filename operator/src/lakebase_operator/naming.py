@@ -64,6 +64,8 @@ ANNOTATION_IDENTITY = f"{API_GROUP}/identity"
 """On a Branch: tells it from other branches of the same name. Unlike `metadata.uid`, it stays over a reset."""
 ANNOTATION_TEST_RUN = f"{API_GROUP}/test-run"
 """On a Branch: the run of pytest that made it, as JSON."""
+ANNOTATION_IGNORE_ROLLOUT = f"{API_GROUP}/ignore-rollout"
+"""On a LakebaseCluster, by a person: an engine image whose rollout there holds up no other lakebase."""
 ANNOTATION_REQUEST = f"{API_GROUP}/request"
 """On a LakebaseCluster: a user's request, such as for a switchover, a restore or a backup, as JSON."""
 

@@ -28,6 +28,7 @@ from control_plane.walk import (
     STORAGE_SLEEP,
     SURROUNDINGS,
     UPGRADES,
+    WINDOWS,
     Act,
     Mix,
     run,
@@ -82,7 +83,7 @@ def walks(mix: Mix, count: int) -> Iterator[World]:
 
 
 @pytest.mark.promise("No order of faults makes the operator lose a commit, or keeps it from healing the lakebase")
-@pytest.mark.parametrize("name", ["failovers", "resharding", "sleep", "branches", "spares", "sizes", "everything"])
+@pytest.mark.parametrize("name", ["failovers", "resharding", "sleep", "branches", "spares", "sizes", "windows", "everything"])
 def test_one_walk_breaks_no_rule(name: str) -> None:
     """The short form of the tests below, with a seed that they do not take."""
     assert walk(MIXES[name], FIRST_SEED + WALKS).acknowledged
@@ -171,6 +172,16 @@ def test_no_walk_stops_a_page_server_without_its_store_or_breaks_a_migration() -
     if WALKS >= 20:
         assert any("a migration" in event.message for world in worlds for event in world.events)
         assert any(status.awaits_store_for for world in worlds for status in world.host.history)
+
+
+@pytest.mark.long
+def test_no_walk_restarts_outside_the_window_or_is_held_up_by_it() -> None:
+    """New images, parameters and requested restarts wait and roll out beside all other operations and faults."""
+    overlaps = {overlap for world in walks(WINDOWS, WALKS // 5) for overlap in world.overlaps}
+    if WALKS >= 100:
+        for other in ("failover", "restore", "sleep", "wake", "branch", "backup", "reshard"):
+            assert any({"waiting restarts", other} <= overlap for overlap in overlaps), other
+        assert any({"rollout", "failover"} <= overlap for overlap in overlaps)
 
 
 @pytest.mark.long

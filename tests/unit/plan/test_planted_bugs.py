@@ -11,7 +11,7 @@ import pytest
 
 from control_plane.scenes import ready, status_of
 from control_plane.violation import Violation
-from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, SURROUNDINGS, Mix, walk
+from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, SURROUNDINGS, WINDOWS, Mix, walk
 from control_plane.world import Planner, World
 from lakebase_operator.api.branch_status import KeptState
 from lakebase_operator.api.cluster import Declared
@@ -41,6 +41,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.failover import decision as writer
 from lakebase_operator.plan.operations.failover import detection
 from lakebase_operator.plan.operations.failover import phases as failover
+from lakebase_operator.plan.operations.maintenance import phases as maintenance
 from lakebase_operator.plan.operations.reshard import phases as resharding
 from lakebase_operator.plan.operations.restore import kept_states
 from lakebase_operator.plan.operations.restore import requests as restore_requests
@@ -101,6 +102,17 @@ def test_a_restore_that_does_not_wait_for_the_migrations_is_found() -> None:
         return plan(cluster, replace(observed, migrations=ObservedMigrations(observed.migrations.found or ())))
 
     assert "breaks a migration" in found(hasty, mix=SURROUNDINGS)
+
+
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+def test_a_rollout_outside_the_window_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The planner takes the window for open."""
+
+    def nothing(_: Draft) -> tuple[str, str]:
+        return "", ""
+
+    monkeypatch.setattr(maintenance, "_obstacle", nothing)
+    assert "outside the window" in found(plan, mix=WINDOWS)
 
 
 def forgets_to_fence(cluster: Declared, observed: Observed) -> Plan:

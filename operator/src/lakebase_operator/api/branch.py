@@ -5,7 +5,15 @@ from typing import Annotated, Literal, Self
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from lakebase_operator.api.bootstrap import UUID_PATTERN
-from lakebase_operator.api.cluster import PERIOD_MS_MAX, SHARDS_MAX, ClusterSpec, HostedBranch, PageServers, Retention
+from lakebase_operator.api.cluster import (
+    OWN_RESOURCES,
+    PERIOD_MS_MAX,
+    SHARDS_MAX,
+    ClusterSpec,
+    HostedBranch,
+    PageServers,
+    Retention,
+)
 from lakebase_operator.api.compute import REPLICAS_MAX, SpareCount
 from lakebase_operator.api.compute_size import ComputeAutoscale
 from lakebase_operator.api.container import Resources
@@ -148,4 +156,5 @@ def hosted(branch: Branch, base: ClusterSpec) -> HostedBranch:
         "roles": tuple(role.model_copy(update={"client_certificate": False}) for role in base.roles),
         "fenced": False,
     }
-    return HostedBranch(branch.metadata, base.model_copy(update=changes))
+    overrides = [*SMALL_SETTINGS, *own.postgres.parameters, *([OWN_RESOURCES] if own.compute.resources else [])]
+    return HostedBranch(branch.metadata, base.model_copy(update=changes), frozenset(map(str.lower, overrides)))

@@ -21,6 +21,7 @@ from lakebase_operator.api.compute import Compute, Volume
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.database import Tenants
 from lakebase_operator.api.lakehouse import Lakehouse
+from lakebase_operator.api.maintenance import Maintenance
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.object_storage import (
@@ -284,6 +285,7 @@ class ClusterSpec(Model):
     lakehouse: Lakehouse | None = Field(default=None, exclude_if=lambda value: value is None)
     retention: Retention = Retention()
     failover: Failover = Failover()
+    maintenance: Maintenance | None = Field(default=None, exclude_if=lambda value: value is None)
     must_survive: Survives | None = Field(default=None, exclude_if=lambda value: value is None)
     """With `Node` or `Zone`, a new lakebase waits for three nodes or zones, and an existing one moves its safekeepers apart.
     Unset: it starts anywhere, spreads when there is room, and warns if it would not survive losing a node. `Nothing` disables
@@ -376,6 +378,9 @@ class LakebaseCluster(Model):
     status: ClusterStatus | None = None
 
 
+OWN_RESOURCES = "compute resources"
+
+
 @dataclass(frozen=True)
 class HostedBranch:
     """A branch on the safekeepers of a lakebase: a named one, or the successor of a restore."""
@@ -383,6 +388,8 @@ class HostedBranch:
     metadata: ClusterMetadata
     spec: ClusterSpec
     """The spec in effect: that of the lakebase, with the branch's differences."""
+    overrides: frozenset[str] = frozenset()
+    """The parameters that do not come from the lakebase, in lower case, and `OWN_RESOURCES` if those of the computes do not."""
 
 
 Declared = LakebaseCluster | HostedBranch

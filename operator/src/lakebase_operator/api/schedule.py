@@ -1,8 +1,9 @@
-"""Schedules in manifests: the five fields of cron, in UTC, a name such as `@daily`, or `continuous`. Knows no clock."""
+"""Schedules in manifests: the five fields of cron, a name such as `@daily`, or `continuous`. Knows no clock."""
 
 import re
 from datetime import UTC, datetime
 from functools import lru_cache
+from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
@@ -19,6 +20,7 @@ _NAMED = {
 }
 """As in crontab(5). The `@` may be left out, since YAML needs quotes for it."""
 SCHEDULE_PATTERN = f" *({CONTINUOUS}|@?({'|'.join(_NAMED)})|{_FIELD}( +{_FIELD}){{4}}) *"
+CRON_PATTERN = SCHEDULE_PATTERN.replace(f"{CONTINUOUS}|", "")
 _CONTINUOUS_MS = 60_000
 _CACHE_MAX = 4096
 """Size of the cache of `next_ms`. Each round of each lakebase with backups asks for the same two times."""
@@ -27,7 +29,29 @@ _CACHE_MAX = 4096
 def check_schedule(schedule: str) -> str:
     """Returns a valid schedule as five fields, or `continuous`. Raises: ValueError, which says what to write."""
     advice = f'write minute, hour, day, month and weekday, as in "0 */6 * * *", or "@daily", or {CONTINUOUS}'
-    if re.fullmatch(SCHEDULE_PATTERN, schedule) is None:
+    return _checked(schedule, SCHEDULE_PATTERN, advice)
+
+
+def check_cron(schedule: str) -> str:
+    """`check_schedule` for a schedule that cannot be `continuous`."""
+    return _checked(schedule, CRON_PATTERN, 'write minute, hour, day, month and weekday, as in "0 2 * * SAT"')
+
+
+def check_time_zone(name: str) -> str:
+    """Returns the name of a zone of the IANA database. Raises: ValueError, which says what to write."""
+    advice = f"{name!r} is no time zone: write a name such as Europe/Berlin, America/New_York or UTC"
+    # A system's folder of zones also has files such as `localtime`, whose meaning differs between machines.
+    if not name[:1].isupper():
+        raise ValueError(advice)
+    try:
+        ZoneInfo(name)
+    except (KeyError, ValueError, OSError) as error:
+        raise ValueError(advice) from error
+    return name
+
+
+def _checked(schedule: str, pattern: str, advice: str) -> str:
+    if re.fullmatch(pattern, schedule) is None:
         raise ValueError(f"{schedule!r}: {advice}")
     fields = _NAMED.get(schedule.strip(" @"), schedule.strip())
     # Sunday is both 0 and 7, and a range must not fall.
@@ -42,9 +66,14 @@ def check_schedule(schedule: str) -> str:
 
 
 @lru_cache(_CACHE_MAX)
-def next_ms(schedule: str, after_ms: int) -> int:
-    """Returns the first time after `after_ms` at which a checked schedule is due; both are Unix times in milliseconds."""
+def next_ms(schedule: str, after_ms: int, time_zone: str = "UTC") -> int:
+    """Returns the first time after `after_ms` at which a checked schedule is due; both are Unix times in milliseconds.
+
+    As in Debian's cron, a time that daylight saving skips is due right after the gap, and one that it repeats is due once.
+    """
     if schedule == CONTINUOUS:
         # Not on the full minute, at which all lakebases would begin together.
         return after_ms + _CONTINUOUS_MS
-    return int(next(CronSim(schedule, datetime.fromtimestamp(after_ms // 1000, UTC))).timestamp()) * 1000
+    after = datetime.fromtimestamp(after_ms // 1000, UTC if time_zone == "UTC" else ZoneInfo(time_zone))
+    # During the second pass of a repeated hour, CronSim begins with the times of the first.
+    return next(due_ms for due in CronSim(schedule, after) if (due_ms := int(due.timestamp()) * 1000) > after_ms)

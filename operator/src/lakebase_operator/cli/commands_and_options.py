@@ -635,6 +635,13 @@ def _operations(on: _Platform) -> list[Verb]:
             needs="--force",
         ),
         on.verb(
+            "restart",
+            "verbs.restart:restart",
+            "Restart the members one at a time, in the maintenance window if there is one",
+            option("--now", "", "do not wait for the window or for other lakebases, and apply the changes that wait"),
+            _TIMEOUT,
+        ),
+        on.verb(
             "cancel",
             "requests:cancel",
             "Cancel a requested switchover, failover, restore, upgrade or backup that has not begun",

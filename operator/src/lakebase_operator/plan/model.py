@@ -12,7 +12,7 @@ The planner relies on these rules, which each platform has to keep (`docs/intern
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
   time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire,
   when backups, verifications and failed roles are due, and the time limits of a pause, falling asleep, a full node and
-  moves of safekeepers.
+  moves of safekeepers, and whether the maintenance window is open.
 """
 
 from collections.abc import Mapping
@@ -293,6 +293,22 @@ class Certificates:
 
 
 @dataclass(frozen=True)
+class ObservedFleet:
+    """What the operator asks of all its lakebases, and this one's place among them. Empty on one machine."""
+
+    engine_image: str = ""
+    has_turns: bool = False
+    """Only some lakebases at a time may roll a new engine image out."""
+    has_turn: bool = False
+    """Offered only while the stored status has `wants_turn`."""
+    stopped_by: str = ""
+    """`namespace/name` of a lakebase whose rollout has failed."""
+    running_engine_image: str = ""
+    running_postgres_image: str = ""
+    """These two: what all running members were started with; empty if they differ, or if it is not known."""
+
+
+@dataclass(frozen=True)
 class Stored:
     """The stored status, and its version for the compare-and-swap."""
 
@@ -305,6 +321,8 @@ class RequestKind(StrEnum):
 
     SWITCHOVER = "switchover"
     FAILOVER = "failover"
+    RESTART = "restart"
+    """`to` is `now` if it is not to wait for the maintenance window."""
     PREVIEW = "preview"
     """Says in `status.restoreAnswer` what a restore would lose, and changes nothing."""
     RESTORE = "restore"
@@ -401,6 +419,7 @@ class Observed:
     migrations: ObservedMigrations = field(default_factory=ObservedMigrations)
     endpoints: Endpoints = Endpoints()
     certificates: Certificates = Certificates()
+    fleet: ObservedFleet = ObservedFleet()
     read_write_probe: LastReport[bool] = field(default_factory=LastReport[bool])
     """Whether a connection through the read-write endpoint reaches PostgreSQL (no SQL is sent)."""
     request: Request | None = None

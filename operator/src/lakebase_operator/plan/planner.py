@@ -48,6 +48,8 @@ from lakebase_operator.plan.operations.backup.status import BACKUP
 from lakebase_operator.plan.operations.failover.decision import decide_writer
 from lakebase_operator.plan.operations.failover.phases import drive_failover
 from lakebase_operator.plan.operations.failover.status import FAILOVER
+from lakebase_operator.plan.operations.maintenance.held import held_values, in_force
+from lakebase_operator.plan.operations.maintenance.phases import begin_rollout, follow_rollout
 from lakebase_operator.plan.operations.reshard.phases import note_declared_shards, reshard
 from lakebase_operator.plan.operations.reshard.status import RESHARD
 from lakebase_operator.plan.operations.restore.kept_states import keep_states
@@ -94,8 +96,10 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
 
     Raises: PlanRefused, which is a bug in the planner.
     """
-    draft = Draft(in_effect(cluster, observed.status), observed)
     host = observed.host
+    held = held_values(cluster.spec, observed.status if host is None else host.status, observed.fleet)
+    draft = Draft(in_effect(in_force(cluster, held), observed.status), observed)
+    draft.as_written = cluster.spec
     if host is not None:
         note_origin(draft, host)
     if host is not None and host.entry is not None and host.entry.state in ENDED and not observed.copy:
@@ -155,6 +159,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield note_slots, Kind.WITH_STATUS, None
     yield note_borrowing, Kind.MAIN, None
     yield roll_out, Kind.ANY, None
+    yield begin_rollout, Kind.WITH_STATUS, None
     yield note_prepared, Kind.ANY, Work.USE_PRIMARY
     yield push_shard_map, Kind.ANY, None
     yield keep_endpoints, Kind.WITH_STATUS, Work.USE_PRIMARY
@@ -168,6 +173,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield keep_backups, Kind.WITH_STATUS, Work.FOLLOW_BACKUPS
     yield end_waiting, Kind.MAIN, None
     yield keep_stream, Kind.MAIN, None
+    yield follow_rollout, Kind.WITH_STATUS, None
     yield drive_storage, Kind.WITH_STATUS, Work.USE_LOG
 
 

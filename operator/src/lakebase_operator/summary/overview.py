@@ -87,6 +87,7 @@ def summarize(situation: Situation) -> Summary:
         *_addresses(situation),
         *_computes(situation, is_healthy=weight is None),
         *_size(situation),
+        *_restarts(situation),
         *_survives(situation),
         *_history(situation, moment),
         *_backup(situation),
@@ -134,6 +135,15 @@ def _waiting(situation: Situation, found: tuple[Notice, ...]) -> Iterator[Row]:
         yield from (Row("waiting", line) for line in status.waiting[:_WAITING_MAX])
         if more := status.waiting[_WAITING_MAX:]:
             yield Row("waiting", f"for {len(more)} more")
+
+
+def _restarts(situation: Situation) -> Iterator[Row]:
+    state = situation.status.maintenance
+    if state is not None and state.rollout is not None:
+        problem = state.rollout.problem
+        yield Row("restarts", f"have failed, and are tried again: {problem}" if problem else "are under way")
+    if state is not None and state.waiting:
+        yield Row("restarts", state.waiting_text)
 
 
 def _addresses(situation: Situation) -> Iterator[Row]:

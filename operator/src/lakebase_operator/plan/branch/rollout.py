@@ -53,6 +53,7 @@ from lakebase_operator.plan.core.promotion_candidates import (
     would_return,
 )
 from lakebase_operator.plan.core.quorum import Log, is_majority
+from lakebase_operator.plan.core.restart_marks import marked
 from lakebase_operator.plan.core.seal import is_returning
 from lakebase_operator.plan.model import ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
@@ -231,7 +232,7 @@ def _is_failover_better(draft: Draft, log: Log, name: str) -> bool:
 
 def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
     """Starts the member or updates its files. Returns `[manifest]` if a running member needs a restart, otherwise `[]`."""
-    member = draft.observed.members.get(manifest.name)
+    member, manifest = draft.observed.members.get(manifest.name), marked(draft, manifest)
     if member is not None and member.start_problem:
         draft.wait(f"{manifest.name}: {member.start_problem}")
     if member is None or not member.instance:
@@ -295,7 +296,7 @@ def _is_due_to_start(member: ObservedMember) -> bool:
 def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
     """Restarts the first outdated member if nothing is in the way, and says what the others wait for."""
     # A database that no client has seen yet has nothing to lose by a restart.
-    unhealthy = "" if draft.kind is Kind.SUCCESSOR or draft.is_unprepared else _first_unhealthy(draft, log)
+    unhealthy = "" if draft.kind is Kind.SUCCESSOR or draft.is_unprepared else first_unhealthy(draft, log)
     primary = draft.stored.primary
     if unhealthy == primary and (is_lost(draft, primary) or silent_ms(draft, primary) >= draft.spec.failover.detection):
         # Such a replica cannot take over before its restart, and the failover may have no other target.
@@ -366,7 +367,7 @@ def _obstacle(draft: Draft, log: Log, first: Manifest, outdated: list[Manifest])
     return ""
 
 
-def _first_unhealthy(draft: Draft, log: Log) -> str:
+def first_unhealthy(draft: Draft, log: Log) -> str:
     """The name of the first unhealthy member, which holds up restarts of the others; empty if all are healthy."""
     stored = draft.stored
     for grant in stored.safekeepers:

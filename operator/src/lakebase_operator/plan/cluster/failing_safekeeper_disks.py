@@ -8,6 +8,7 @@ safekeepers are no quorum, no member can be replaced, and the safekeeper is rest
 from lakebase_operator.api.status import SafekeeperGrant
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.restart_marks import marked
 from lakebase_operator.resources.safekeeper import safekeeper
 
 TRIAL_MS = 600_000
@@ -45,7 +46,7 @@ def is_given_up(draft: Draft, grant: SafekeeperGrant) -> bool:
     if not grant.is_on_trial or member is None or draft.stored.identity is None:
         return False
     wanted = safekeeper(draft.name, draft.stored.identity, grant, draft.site, draft.spec.object_storage.kms_key)
-    if member.revision != wanted.revision:
+    if member.revision != marked(draft, wanted).revision:
         return False  # The granted restart has not happened yet.
     return member.quick_ends >= QUICK_ENDS_MAX or (has_failed(draft, grant.name) and member.running_ms >= ANSWER_MS_MAX)
 

@@ -30,6 +30,8 @@ class Work(Enum):
     """Begin a move, which is never urgent."""
     SCALE_COMPUTES = auto()
     RESTART_MEMBER = auto()
+    BEGIN_ROLLOUT = auto()
+    """Let the restarts go ahead that have waited for a window or a turn."""
     RESHARD = auto()
     BEGIN_RESHARD = auto()
     STORE_SHARD_MAP = auto()
@@ -89,6 +91,7 @@ _TABLE = (
             Work.CHANGE_SAFEKEEPERS,
             Work.SCALE_COMPUTES,
             Work.RESTART_MEMBER,
+            Work.BEGIN_ROLLOUT,
             Work.BEGIN_RESHARD,
             Work.STORE_SHARD_MAP,
         ),
@@ -113,13 +116,13 @@ _TABLE = (
     _Row(
         "the handover",
         lambda draft: draft.stored.handover,
-        (Work.BEGIN_FAILOVER, Work.SCALE_COMPUTES, Work.RESTART_MEMBER, Work.MOVE_SAFEKEEPER),
+        (Work.BEGIN_FAILOVER, Work.SCALE_COMPUTES, Work.RESTART_MEMBER, Work.BEGIN_ROLLOUT, Work.MOVE_SAFEKEEPER),
         {Work.BEGIN_RESTORE: "a handover is under way: cancel it first"},
     ),
     _Row(
         "the restore that is under way",
         lambda draft: draft.stored.restore,
-        (Work.RESHARD, Work.MAKE_NAMED_BRANCH, Work.MOVE_SAFEKEEPER),
+        (Work.RESHARD, Work.MAKE_NAMED_BRANCH, Work.BEGIN_ROLLOUT, Work.MOVE_SAFEKEEPER),
         {
             Work.BEGIN_RESTORE: "another restore is under way: wait for its end, and look at the data before you ask again",
             Work.BE_ASLEEP: "a restore is under way",

@@ -52,6 +52,8 @@ class Draft:
     def __init__(self, cluster: Declared, whole: Observed, successor: Grants | None = None) -> None:
         """Starts with no steps and an unchanged status, for the branch that the status has, or else for its successor."""
         self.cluster, self.spec = cluster, cluster.spec
+        self.as_written = cluster.spec
+        """The spec with the changes that wait for the maintenance window, which `spec` lacks."""
         self.name, self.site = whole.name, whole.site
         self.kind = Kind.SUCCESSOR if successor is not None else Kind.MAIN if whole.host is None else Kind.NAMED
         self.whole = whole

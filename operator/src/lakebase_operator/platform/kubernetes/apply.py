@@ -96,15 +96,15 @@ class Applier:
             case EnsureMember():
                 await self._ensure(found, cluster, step)
             case ResizeMember():
-                await resize(self._writer, step, template(cluster.spec, Role.COMPUTE, self._parts.settings.pods))
+                await resize(self._writer, step, template(cluster.spec, Role.COMPUTE, self._parts.pods))
             case SetRequests():
-                await self._parts.requests.change(step, template(cluster.spec, Role.COMPUTE, self._parts.settings.pods))
+                await self._parts.requests.change(step, template(cluster.spec, Role.COMPUTE, self._parts.pods))
             case StopMember(name):
                 await self._members.stop(name)
                 await self._put_budget(found, cluster)
             case RemoveMember():
                 # Before the member: once the last pooler is gone, no step would be repeated.
-                for kind, name in undeclared(self._owner, cluster.spec):
+                for kind, name in undeclared(self._owner, cluster.spec, stored_status(found)):
                     await self._writer.delete(kind, name)
                 await self._members.remove(step)
                 # The disruption budget must shrink with the number of safekeepers, or no node could be drained.

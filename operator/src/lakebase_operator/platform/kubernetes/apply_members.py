@@ -46,7 +46,7 @@ class MemberApplier:
         """
         manifest, owner = step.manifest, self._owner
         name, role = manifest.name, manifest.role
-        declared = template(cluster.spec, role, self._parts.settings.pods)
+        declared = template(cluster.spec, role, self._parts.pods)
         present, now = self._pod(name), self._api.now()
         if role is Role.COMPUTE and present is None and self._objects.get("ConfigMap", owner.namespace, name) is None:
             self._parts.unborn.add(name)

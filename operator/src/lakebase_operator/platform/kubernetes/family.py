@@ -168,6 +168,7 @@ class Family:
             status.safekeepers,
             status.membership,
             status.door_for_branches,
+            status.maintenance and status.maintenance.held,
         )
         return {"": own, **{name: (shared, own[name], children.get(name)) for name in own}}
 

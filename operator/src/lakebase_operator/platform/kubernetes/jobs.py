@@ -30,7 +30,7 @@ class Jobs:
     def __init__(self, writer: ObjectWriter, defaults: Defaults) -> None:
         self._writer = writer
         self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
-        self._defaults = defaults
+        self.defaults = defaults
         self.removal = Removal(writer)
 
     def seen(self) -> dict[str, ObservedJob]:
@@ -45,7 +45,7 @@ class Jobs:
         """
         seen, pod = self.seen().get(IMPORT), self._pod(IMPORT)
         user = reader_of(pod) if pod is not None else None
-        made = import_pod(cluster, self._owner, step.identity, step.shards, step.key, self._defaults, user=user)
+        made = import_pod(cluster, self._owner, step.identity, step.shards, step.key, self.defaults, user=user)
         document = hashed(made)
         if seen is not None and seen.key == step.key and seen.state is not JobState.FAILED:
             has_begun = seen.state is not JobState.RUNNING or not seen.message
@@ -56,7 +56,7 @@ class Jobs:
 
     async def run(self, cluster: Declared, step: RunJob) -> None:
         """Starts any other job, unless its pod exists. Raises: ApiFailed, CallRefused."""
-        await self._writer.create(job_pod(cluster, self._owner, step.describe, self._defaults))
+        await self._writer.create(job_pod(cluster, self._owner, step.describe, self.defaults))
 
     async def remove(self, job: str) -> None:
         """Removes a job's pod, if there is one. Raises: ApiFailed."""

@@ -6,7 +6,10 @@ from dataclasses import replace
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.plan.model import Observed, Outcome, Step
+from lakebase_operator.api.maintenance import Held
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.model import Observed, ObservedFleet, Outcome, Step
+from lakebase_operator.plan.operations.maintenance.held import held_values, in_force
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import CallRefused, StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
@@ -24,7 +27,9 @@ from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.observe import Observer
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.previous_spec import PreviousSpec
+from lakebase_operator.platform.kubernetes.running_images import running_images
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.turns import Turns
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, version
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.site import Role
@@ -46,14 +51,18 @@ class KubernetesPlatform:
         declared: AcceptedManifest | AcceptedBranch,
         family: Family,
         host: "KubernetesPlatform | None" = None,
+        turns: Turns | None = None,
     ) -> None:
-        """found: the LakebaseCluster or the Branch; host: the platform of a Branch's lakebase."""
+        """found: the LakebaseCluster or the Branch; host: the platform of a Branch's lakebase; turns: the operator's."""
         self.found = found
         """The LakebaseCluster or the Branch as it was last seen or written."""
         self._api = api
         self._declared = declared
         self._objects = objects
         self._family = family
+        self._turns = turns or Turns(0)
+        # What the last observation was compared with, and so what the steps of its plan bring about.
+        self._held: Held | None = None
         self._previous = PreviousSpec(found, settings.pods, host.found if host is not None else None)
         writer, of_host = ObjectWriter(api, objects, owner_of(found)), host.parts if host is not None else None
         self.parts = Parts(writer, settings, self._previous.templates, of_host)
@@ -66,6 +75,7 @@ class KubernetesPlatform:
             return
         self.found = found
         if self.parts.branch is None:
+            self._turns.seen(found)
             self._family.lakebase_changed(found)
         else:
             self._objects.put(found)
@@ -87,15 +97,44 @@ class KubernetesPlatform:
         found, declared, host = self.found, self._declared, None
         if isinstance(declared, AcceptedBranch):
             host = self._family.host(declared.declared(found, stored_status(found)))
+        fleet, status, pods = ObservedFleet(), None, self.parts.settings.pods
+        if cluster.spec.maintenance is not None or self._turns.at_once:
+            status = stored_status(found) if host is None else host.status
+            fleet = self._fleet(cluster, status)
+        self._held = held_values(cluster.spec, status, fleet)
+        if self._held is not None:
+            cluster, pods = in_force(cluster, self._held), replace(pods, engine_image=self._held.engine_image)
+        self.parts.pods = self.parts.jobs.defaults = self._previous.defaults = pods
         observed = await self.observer.observe(found, cluster, host, self._family.declared())
         self.parts.for_branches.keep_only(observed.members)
         roles = (member.role for member in observed.members.values())
         return replace(
             observed,
+            fleet=fleet,
             mistake=declared.mistake,
             refused_generation=declared.refused_generation,
             accepted_spec=declared.accepted_spec,
             previous_spec=self._previous.update(cluster.spec, declared.accepted_spec, roles),
+        )
+
+    def _fleet(self, cluster: Declared, status: ClusterStatus | None) -> ObservedFleet:
+        """status: that of the lakebase, also for a branch."""
+        owner, pods, turns = self.parts.writer.owner, self.parts.settings.pods, self._turns
+        fleet = ObservedFleet(pods.engine_image, has_turns=turns.at_once > 0)
+        state = status.maintenance if status is not None else None
+        held = held_values(cluster.spec, status, fleet)
+        images = (held.engine_image, held.spec and held.spec.postgres_image) if held else ()
+        is_current = images in ((pods.engine_image, None), (pods.engine_image, cluster.spec.postgres.image))
+        if state is not None and state.held == held and is_current:
+            return fleet
+        spec = in_force(cluster, held).spec
+        engine, postgres = running_images(self._objects, owner, spec, pods, self._api.now())
+        return replace(
+            fleet,
+            has_turn=turns.offer(owner.uid),
+            stopped_by=turns.stopped_by(),
+            running_engine_image=engine,
+            running_postgres_image=postgres,
         )
 
     async def glance(self, compute: str) -> LastReport[ComputeReport]:
@@ -104,7 +143,7 @@ class KubernetesPlatform:
 
     async def apply(self, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step."""
-        return await self._applier.apply(self.found, cluster, step)
+        return await self._applier.apply(self.found, in_force(cluster, self._held), step)
 
     async def report_mistake(self) -> None:
         """Writes into the status that the manifest is invalid, when no round can be planned."""

@@ -165,7 +165,7 @@ class Observer:
         is_lost = role is Role.COMPUTE and (
             process.abandoned if process is not None else name not in self._parts.unborn
         )
-        declared = template(cluster.spec, role, self._parts.settings.pods)
+        declared = template(cluster.spec, role, self._parts.pods)
         return ObservedMember(
             name=name,
             role=role,
@@ -236,7 +236,7 @@ class Observer:
         if claim is None and role in CLAIM_ROLES:
             return ""
         if claim is not None:
-            volume = template(spec, role, self._parts.settings.pods).volume
+            volume = template(spec, role, self._parts.pods).volume
             if is_smaller(claim, volume) or asks_for_too_much(claim, volume):
                 return ""
         if self._parts.authority.is_due(name, self._parts.branch, hostnames_of(spec, role)) or not self._is_owned:

@@ -40,6 +40,8 @@ class Parts:
         api, objects, owner = writer.api, writer.objects, writer.owner
         self.writer = writer
         self.settings = settings
+        self.pods = settings.pods
+        """The defaults in force: those of `settings`, with the former engine image while the new one waits."""
         self.accepted = accepted
         self.branch = None if host is None else owner
         directory = settings.directory / owner.uid

@@ -26,7 +26,7 @@ class PreviousSpec:
 
         host: the LakebaseCluster of a Branch, from which most of its pods' settings come.
         """
-        self._defaults = defaults
+        self.defaults = defaults
         self._spec: Object | None = None
         self.templates: dict[Role, Template] = {}
         """For each role, the last template that the API server accepted. The observer enters what it sees in pods."""
@@ -61,7 +61,7 @@ class PreviousSpec:
     def _is_accepted(self, declared: ClusterSpec, role: Role) -> bool:
         # A role that never had a pod has nothing to go back to.
         known = self.templates.get(role)
-        return known is None or known.digest == template(declared, role, self._defaults).digest
+        return known is None or known.digest == template(declared, role, self.defaults).digest
 
 
 def _last_spec(found: Object) -> Object | None:

@@ -21,6 +21,7 @@ from lakebase_operator.platform.kubernetes.kubernetes_platform import Kubernetes
 from lakebase_operator.platform.kubernetes.member_statuses import MemberStatusWriter
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.turns import Turns
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
 from lakebase_operator.platform.rounds import Rounds, TimeShare
 from lakebase_operator.platform.top_statements import running_primary
@@ -50,6 +51,7 @@ class ClusterReconciler:
         settings: Settings,
         share: TimeShare,
         family: Family,
+        turns: Turns,
         host: "ClusterReconciler | None" = None,
     ) -> None:
         """found: the LakebaseCluster or the Branch; host: the reconciler of a Branch's lakebase."""
@@ -61,7 +63,9 @@ class ClusterReconciler:
         self._directory = settings.directory / self._owner.uid
         self._declared = AcceptedManifest(self._record) if host is None else AcceptedBranch(self._record, host.manifest)
         of_host = host._platform if host is not None else None
-        self._platform = KubernetesPlatform(self._api, objects, nodes, found, settings, self._declared, family, of_host)
+        self._platform = KubernetesPlatform(
+            self._api, objects, nodes, found, settings, self._declared, family, of_host, turns
+        )
         # The manifest in force, and the object that it was read from.
         self._manifest: tuple[Object, Declared] | None = None
         self._rounds = Rounds(self._platform, plan, metrics, self._record, _ROUND_SECONDS, share)

@@ -41,6 +41,8 @@ class Settings:
     """The DNS suffix of Services, such as `cluster.local`."""
     metrics_port: int
     """Differs from the chart's port only if several operators share a host's network."""
+    rollouts_at_once: int = 0
+    """How many lakebases may roll a new engine image out at a time; 0 for all."""
     pod_ip: str = ""
     """Where other replicas of the operator reach the metrics port; empty if unknown."""
     ip_family: IpFamily = IpFamily.IPV4
@@ -79,6 +81,7 @@ def read_settings(namespace: str) -> Settings:
         namespace=os.environ.get("POD_NAMESPACE") or namespace,
         cluster_domain=os.environ.get("LAKEBASE_CLUSTER_DOMAIN") or "cluster.local",
         metrics_port=int(os.environ.get("LAKEBASE_METRICS_PORT") or _METRICS_PORT),
+        rollouts_at_once=int(os.environ.get("LAKEBASE_ROLLOUTS_AT_ONCE") or 0),
         pod_ip=os.environ.get("POD_IP", ""),
         ip_family=IpFamily.IPV6 if IpFamily.IPV6 in families else IpFamily.IPV4,
     )

@@ -17,6 +17,7 @@ from lakebase_operator.resources.kubernetes.job import (
     SCRATCH,
     SCRATCH_MOUNTS,
     SCRATCH_VOLUMES,
+    UNDISTURBED,
     job_spec,
     literal,
     place_of_computes,
@@ -119,7 +120,7 @@ def import_pod(
         security = cast("Object", spec["securityContext"])
         kept = {name: value for name, value in security.items() if not name.startswith("fsGroup")}
         spec["securityContext"] = kept if user is None else {**kept, "runAsUser": user, "runAsGroup": user}
-    meta = metadata(owner, name, role=IMPORT, annotations={naming.ANNOTATION_REVISION: key})
+    meta = metadata(owner, name, role=IMPORT, annotations={naming.ANNOTATION_REVISION: key, **UNDISTURBED})
     document = new_object("Pod", meta, spec={**spec, "volumes": volumes})
     document = with_object_storage(document, storage)
     return document if restore is None else with_backup_storage(document, restore.storage)

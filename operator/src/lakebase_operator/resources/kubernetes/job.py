@@ -22,6 +22,9 @@ SCRATCH_VOLUMES: tuple[Object, ...] = (
 )
 """The only places that a job may write to. Both go with its pod."""
 
+UNDISTURBED = {"karpenter.sh/do-not-disrupt": "true", "cluster-autoscaler.kubernetes.io/safe-to-evict": "false"}
+"""Annotations that keep node autoscalers away. An evicted import begins anew, and an evicted upgrade fails while writes wait."""
+
 _STOP_SECONDS = 5
 """A job that runs beside the computes may be killed at any moment, so a drain need not wait for it."""
 _PLACE = ("affinity", "imagePullSecrets", "nodeSelector", "priorityClassName", "tolerations")

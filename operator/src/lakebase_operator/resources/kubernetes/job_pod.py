@@ -14,6 +14,7 @@ from lakebase_operator.resources.job import Access, JobDescription, JobSite
 from lakebase_operator.resources.kubernetes.job import (
     SCRATCH,
     SCRATCH_MOUNTS,
+    UNDISTURBED,
     literal,
     pod_beside_computes,
     reader_certificate,
@@ -62,6 +63,8 @@ def job_pod(
     image = spec.postgres.image if runs_postgres and spec.postgres.image else defaults.engine_image
     copies_engine = bool(job.starts_majors) and image != defaults.engine_image
     notes, mounts, volumes = {naming.ANNOTATION_REVISION: job.key}, list(SCRATCH_MOUNTS), list[Object]()
+    if job.converts_majors:
+        notes |= UNDISTURBED
     if job.sql:
         notes[ANNOTATION_SQL] = job.sql
         file = {"path": _SQL_FILE, "fieldRef": {"fieldPath": f"metadata.annotations['{ANNOTATION_SQL}']"}}

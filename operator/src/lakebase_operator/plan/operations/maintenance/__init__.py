@@ -1,0 +1,1 @@
+"""Restarts at a chosen time: windows, turns among the lakebases of one operator, and `restart`."""

@@ -1,0 +1,138 @@
+"""Decides when the restarts that wait begin, and says whether they get on. `plan/branch/rollout.py` carries them out.
+
+A rollout begins with the write that makes the status hold the declared values (`held.py`). Until it has ended with healthy
+members, further changes do not wait, since one of them may be the cure.
+"""
+
+from lakebase_operator import naming
+from lakebase_operator.api.maintenance import NOW, Held, MaintenanceStatus, Rollout
+from lakebase_operator.api.point_in_time import format_time
+from lakebase_operator.plan.branch.rollout import first_unhealthy
+from lakebase_operator.plan.core.admission import Work, held_by
+from lakebase_operator.plan.core.computes import has_primary
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
+from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.requests import pending_request
+from lakebase_operator.plan.model import RequestKind
+from lakebase_operator.plan.operations.maintenance.held import changes_between, declared_values, held_values
+from lakebase_operator.resources.member_manifest import digest
+
+STALLED_MS_MAX = 900_000
+"""A rollout that finishes no member for this long has failed."""
+TROUBLE_MS_MAX = 60_000
+"""The same while a member cannot start. A pod that waits a moment for its node is no failure."""
+_TROUBLES = ("CannotStart", "StartFails", "ComputeFailed", "PostgresCheckFailed")
+_MISSING = ("SafekeeperMissing", "AgentUnreachable", "ObjectStorageFails")
+"""These two: reasons of `Degraded`. A lakebase with any of them takes no turn, since its rollout would stop all others."""
+_RESTART = "the requested restart"
+
+
+def begin_rollout(draft: Draft, _log: Log) -> None:
+    """Takes up a request for a restart, and lets the changes go ahead that may. Call it after `roll_out`."""
+    state, fleet = draft.stored.maintenance or MaintenanceStatus(), draft.observed.fleet
+    held = wanted = None
+    if draft.kind is Kind.MAIN:
+        held, wanted = held_values(draft.as_written, draft.stored, fleet), declared_values(draft.as_written, fleet)
+    requested, is_urgent = state.requested, False
+    if request := pending_request(draft, RequestKind.RESTART):
+        draft.note(last_request=request.id)
+        requested, is_urgent = digest(request.id), request.to == NOW
+    obstacle, until = ("", "") if is_urgent else _obstacle(draft)
+    # A lakebase that is being made has no clients, and may need the change to get through. A rebuilt status has no attempts.
+    is_new = draft.is_bootstrapping and draft.stored.bootstrap.import_attempts > 0
+    rollout, begun, waiting, wants_turn = state.rollout, list[str](), list[str](), False
+    engine_image = rollout.engine_image if rollout else ""
+    if held is not None and wanted is not None:
+        wants_turn = not obstacle and held.engine_image != wanted.engine_image and _is_well(draft)
+        has_turn = not fleet.has_turns or (wants_turn and fleet.has_turn) or (is_urgent and not fleet.stopped_by)
+        takes_engine = is_new or bool(engine_image) or (has_turn and not obstacle)
+        taken = Held(engine_image=wanted.engine_image if takes_engine else held.engine_image, spec=wanted.spec)
+        if obstacle and not is_new and rollout is None:
+            taken = _without_changes(held, wanted)
+        begun, waiting = list(changes_between(held, taken)), list(changes_between(taken, wanted))
+        if taken.engine_image != held.engine_image:
+            engine_image = taken.engine_image
+        held, wants_turn = taken, wants_turn and not takes_engine
+    if requested:
+        (waiting if obstacle else begun).append(_RESTART)
+    if begun:
+        # This plan has compared the members with the former values, and commands must not take its status for the end.
+        draft.differences = (*(draft.differences or ()), "restarts are about to begin")
+    if (begun and not is_new) or _RESTART in begun:
+        mark = requested if _RESTART in begun else rollout.mark if rollout else ""
+        rollout = Rollout(engine_image=engine_image, mark=mark, progress_ms=draft.observed.now_ms)
+        draft.event("RolloutStarted", f"members restart for {', '.join(begun)}"[:MESSAGE_CHARACTERS])
+    _note(
+        draft,
+        MaintenanceStatus(
+            held=held,
+            requested=requested if obstacle else "",
+            waiting=tuple(waiting),
+            waits_for=(obstacle or _turn(draft, wants_turn=wants_turn)) if waiting else "",
+            until=until if waiting else "",
+            wants_turn=wants_turn,
+            rollout=rollout,
+        ),
+    )
+
+
+def follow_rollout(draft: Draft, log: Log) -> None:
+    """Ends the rollout, or notes its progress or its failure. Call it after all recipes that restart members."""
+    state, stored = draft.status.maintenance, draft.stored
+    if state is None or (rollout := state.rollout) is None or draft.differences is None:
+        return
+    if stored.maintenance is None or (stored.maintenance.held, stored.maintenance.rollout) != (state.held, rollout):
+        return
+    lines = [line for line in draft.differences if line.partition(" ")[0] in draft.observed.members]
+    is_served = stored.failover is None and (stored.is_fenced or has_primary(draft))
+    unhealthy = "" if stored.is_without_safekeepers else first_unhealthy(draft, log)
+    if not lines and is_served and not unhealthy:
+        _note(draft, state.but(rollout=None))
+        draft.event("RolloutFinished", "all members run as declared")
+    elif rollout.remaining is None or len(lines) < rollout.remaining:
+        progress = rollout.but(remaining=len(lines), progress_ms=draft.observed.now_ms, problem="")
+        _note(draft, state.but(rollout=progress))
+    elif not rollout.problem:
+        trouble = next(filter(None, map(stored.reason, _TROUBLES)), None)
+        if draft.since_ms(rollout.progress_ms) >= (TROUBLE_MS_MAX if trouble else STALLED_MS_MAX):
+            cause = next(iter((*draft.waiting, *lines)), f"{unhealthy or 'the primary'} is not back")
+            problem = (trouble.message if trouble else cause)[:MESSAGE_CHARACTERS]
+            _note(draft, state.but(rollout=rollout.but(problem=problem)))
+            draft.event("RolloutFailed", problem, warning=True)
+
+
+def _obstacle(draft: Draft) -> tuple[str, str]:
+    """What keeps a rollout from beginning, and the time at which the window opens if it is that; both empty if nothing does."""
+    window, now_ms = draft.spec.maintenance, draft.observed.now_ms
+    if window is not None and (opens_ms := window.opens_ms(now_ms)) > now_ms:
+        return f"the maintenance window, which opens at {format_time(opens_ms)}", format_time(opens_ms)
+    return held_by(draft, Work.BEGIN_ROLLOUT), ""
+
+
+def _without_changes(held: Held, wanted: Held) -> Held:
+    """What is held, with the declared resources unless they wait together with parameters."""
+    if held.spec is None or wanted.spec is None or held.spec.parameters != wanted.spec.parameters:
+        return held
+    return held.but(spec=held.spec.but(compute_resources=wanted.spec.compute_resources))
+
+
+def _is_well(draft: Draft) -> bool:
+    stored = draft.stored
+    return stored.holds("Ready") and not draft.outdated and not any(map(stored.reason, (*_TROUBLES, *_MISSING)))
+
+
+def _turn(draft: Draft, *, wants_turn: bool) -> str:
+    """What a new engine image waits for while the window is open."""
+    fleet = draft.observed.fleet
+    if not fleet.stopped_by:
+        return "its turn among the operator's lakebases" if wants_turn else "all members to be healthy"
+    namespace, _, name = fleet.stopped_by.partition("/")
+    return (
+        f"the rollout of {fleet.stopped_by}, which has failed or is paused. Repair that lakebase, set another images.engine in "
+        f"the chart, or go on without it: kubectl annotate --overwrite --namespace {namespace} lakebase {name} "
+        f"{naming.ANNOTATION_IGNORE_ROLLOUT}={fleet.engine_image}"
+    )
+
+
+def _note(draft: Draft, state: MaintenanceStatus) -> None:
+    draft.note(maintenance=None if state == MaintenanceStatus() else state)

@@ -1,0 +1,242 @@
+"""Restarts at a chosen time: the window, what waits for it and what does not, turns, and `restart`."""
+
+from dataclasses import replace
+from datetime import datetime
+
+import pytest
+
+from control_plane.clusters import demo
+from control_plane.maintenance import HOUR_MS, WINDOW
+from control_plane.scenes import look, serving
+from control_plane.world import World
+from lakebase_operator.api.maintenance import NOW, Maintenance, MaintenanceStatus
+from lakebase_operator.api.manifest import ManifestError
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.model import EnsureMember, RequestKind, Step
+from lakebase_operator.plan.operations.maintenance.held import in_force
+from lakebase_operator.plan.operations.maintenance.phases import STALLED_MS_MAX
+from lakebase_operator.plan.planner import plan
+
+OLD, NEW = "engine:0", "engine:1"
+PROMISE = "Restarts wait for the maintenance window, and repairs do not"
+
+
+def unix_ms(text: str) -> int:
+    """Reads a time in UTC."""
+    return int(datetime.fromisoformat(f"{text}Z").timestamp()) * 1000
+
+
+def state(world: World) -> MaintenanceStatus:
+    """What the lakebase's status says about restarts."""
+    return world.status.maintenance or MaintenanceStatus()
+
+
+def restarted(steps: list[Step]) -> set[str]:
+    """The members that these steps restart."""
+    return {step.manifest.name for step in steps if isinstance(step, EnsureMember) and step.restarts}
+
+
+def waiting(**spec: object) -> World:
+    """A lakebase with a closed window, a new image and a new parameter."""
+    world = serving(maintenance=WINDOW, **spec)
+    world.maintenance.image = NEW
+    world.declare(postgres={"parameters": {"max_connections": "300"}})
+    assert not restarted(world.rounds(5))
+    return world
+
+
+@pytest.mark.parametrize(
+    ("now", "opens"),
+    [
+        ("2027-01-09T12:00:00", "2027-01-10T01:30:00"),
+        ("2027-01-10T01:30:00", "2027-01-10T01:30:00"),
+        ("2027-01-10T01:59:59", "2027-01-10T01:30:00"),
+        ("2027-01-10T02:00:00", "2027-01-17T01:30:00"),
+        ("2027-07-03T12:00:00", "2027-07-04T00:30:00"),
+        ("2027-03-27T12:00:00", "2027-03-28T01:00:00"),  # There is no 02:30 in that night.
+        ("2027-10-30T12:00:00", "2027-10-31T00:30:00"),  # There are two.
+        ("2027-10-31T01:40:00", "2027-11-07T01:30:00"),
+    ],
+)
+def test_the_window_follows_the_local_clock(now: str, opens: str) -> None:
+    """Sundays at 02:30 in Berlin, which is when its clocks change."""
+    window = Maintenance.model_validate({"window": "30 2 * * SUN", "duration": "30min", "timeZone": "Europe/Berlin"})
+    assert window.opens_ms(unix_ms(now)) == unix_ms(opens)
+
+
+@pytest.mark.parametrize(
+    ("written", "advice"),
+    [
+        ({"window": "Sat 02:00"}, "0 2 \\* \\* SAT"),
+        ({"window": "continuous"}, "write minute, hour"),
+        ({"window": "0 25 * * *"}, "hour"),
+        ({"duration": "1min"}, "5min to 7d"),
+        *(({"timeZone": it}, "is no time zone") for it in ("Berlin", "Europe", "+01:00", "localtime", "", "A/../b")),
+    ],
+)
+def test_a_mistake_in_the_window_is_named(written: dict[str, str], advice: str) -> None:
+    """A window that is misread would restart members at noon."""
+    with pytest.raises(ManifestError, match=advice):
+        demo(maintenance=WINDOW | written)
+
+
+@pytest.mark.promise(PROMISE)
+def test_changes_wait_in_silence_until_the_window_opens() -> None:
+    """Commands wait for `notInForce`, and sleep for `waiting`, so neither may list them."""
+    world = waiting()
+
+    assert state(world).waiting == (f"the engine image {NEW}", "max_connections")
+    assert state(world).until == "2027-01-15T09:00:00Z"
+    assert (world.status.phase, world.status.not_in_force, world.status.waiting) == ("Ready", (), ())
+    world.now += HOUR_MS // 2
+    world.tick()
+    assert world.rounds(5) == []
+    world.open_window()
+    assert all('max_connections = "300"' in world.members.manifests[it].files["compute.toml"] for it in world.agents)
+
+
+@pytest.mark.promise(PROMISE)
+def test_repairs_go_on_with_the_old_image() -> None:
+    """A replaced safekeeper restarts the page servers, and a lost primary gets a successor of another name."""
+    world = waiting()
+    before = set(world.members.by_name)
+
+    world.agents[world.status.primary].lost = True
+    world.safekeepers["demo-sk-0"].lose_disk()
+    world.until("repaired", lambda: len(set(world.members.by_name) - before) == 2, ticks=5)
+    world.converge()
+
+    assert set(world.members.images.values()) == {OLD}
+    assert len(state(world).waiting) == 2
+
+
+@pytest.mark.parametrize(("kind", "to"), [(RequestKind.UPGRADE, "18"), (RequestKind.SWITCHOVER, "")])
+def test_waiting_restarts_hold_up_no_request(kind: RequestKind, to: str) -> None:
+    """An upgrade waits for a rollout, but not for one that has not begun."""
+    world = waiting()
+    primary = world.status.primary
+
+    world.ask(kind, to)
+    world.converge()
+
+    assert (world.status.primary != primary, world.status.refusal) == (True, None)
+    assert set(world.members.images.values()) == {OLD}
+
+
+def test_a_begun_rollout_finishes_after_the_window() -> None:
+    """Members would otherwise run two versions for a week."""
+    world = waiting()
+    world.now += HOUR_MS
+    world.until("begun", lambda: state(world).rollout)
+    assert world.status.not_in_force
+
+    world.now += HOUR_MS
+    world.until("finished", lambda: not state(world).rollout)
+
+    assert set(world.members.images.values()) == {NEW}
+
+
+def test_a_branch_waits_with_its_lakebase_except_for_its_own_parameters() -> None:
+    """A new branch must not run a newer engine than the safekeepers that it uses."""
+    world = waiting()
+    world.declare_branch("a", postgres={"parameters": {"max_wal_senders": "7"}})
+    world.converge()
+
+    text = world.members.manifests["a-0"].files["compute.toml"]
+    assert (world.members.images["a-0"], "max_connections" in text) == (OLD, False)
+    assert 'max_wal_senders = "7"' in text
+    world.open_window()
+
+
+def test_a_sleeping_lakebase_takes_the_new_image_without_waking() -> None:
+    """Waiting restarts do not keep it awake either."""
+    world = waiting(compute={"sleepAfter": "5s"})
+    world.fall_asleep()
+
+    world.open_window()
+
+    assert "Waking" not in {event.reason for event in world.events}
+
+
+def test_less_memory_waits_with_the_parameters_that_fit_it() -> None:
+    """The former buffers would get PostgreSQL killed. Alone, resources do not wait."""
+    large, small = ({"resources": {"limits": {"memory": it}}} for it in ("8Gi", "1Gi"))
+    buffers = {"parameters": {"shared_buffers": "2GB"}}
+    held = state(serving(maintenance=WINDOW, compute=large, postgres=buffers)).held
+
+    alone = in_force(demo(maintenance=WINDOW, compute=small, postgres=buffers), held)
+    together = in_force(demo(maintenance=WINDOW, compute=small), held)
+
+    assert [it.spec.compute.resources.limits.memory for it in (alone, together)] == [1 << 30, 8 << 30]
+
+
+def test_a_lost_status_takes_the_image_from_the_members() -> None:
+    """The same happens when the chart gets `rollouts.atOnce` together with a new image."""
+    world = serving(maintenance=WINDOW)
+    world.maintenance.image = NEW
+
+    world.reset_status(world.host, ClusterStatus())
+    world.converge()
+
+    assert (set(world.members.images.values()), bool(state(world).waiting)) == ({OLD}, True)
+
+
+def test_a_change_of_the_manifest_needs_no_turn() -> None:
+    """Another team's failed rollout must not block a script that changes a parameter and waits."""
+    world = serving()
+    world.maintenance.has_turns, world.maintenance.is_turn_free, world.maintenance.image = True, False, NEW
+    world.rounds(3)
+    observed = look(world)
+    stopped = plan(world.cluster, replace(observed, fleet=replace(observed.fleet, stopped_by="shop/first")))
+    assert stopped.status.maintenance is not None
+    assert f"shop lakebase first lakebase.dev/ignore-rollout={NEW}" in stopped.status.maintenance.waits_for
+
+    world.declare(postgres={"parameters": {"max_connections": "300"}})
+
+    assert restarted(world.rounds(60)) == set(world.agents)
+    assert (set(world.members.images.values()), state(world).wants_turn) == ({OLD}, True)
+
+
+def test_a_rollout_that_stalls_has_failed_until_it_gets_on() -> None:
+    """Page servers do not restart while object storage is away."""
+    world = serving()
+    world.maintenance.has_turns, world.maintenance.image, world.storage.is_away = True, NEW, True
+    world.rounds(30)
+
+    world.now += STALLED_MS_MAX
+    world.rounds(2)
+
+    rollout = state(world).rollout
+    assert rollout is not None
+    assert (rollout.engine_image, "demo-ps-0" in rollout.problem) == (NEW, True)
+    world.storage.is_away = False
+    world.until("finished", lambda: not state(world).rollout)
+
+
+@pytest.mark.parametrize("has_local_proxy", [False, True])
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_restart_restarts_each_member_once_and_leaves_no_trace(has_local_proxy: bool, replicas: int) -> None:
+    """Not even a lost status repeats it."""
+    world = serving(has_local_proxy=has_local_proxy, compute={"replicas": replicas})
+
+    world.ask(RequestKind.RESTART)
+    steps = [step for step in world.rounds(80) if isinstance(step, EnsureMember) and step.restarts]
+
+    assert sorted(step.manifest.name for step in steps) == sorted(world.members.by_name)
+    assert world.status.maintenance is None
+    world.reset_status(world.host, ClusterStatus())
+    assert not restarted(world.rounds(20))
+
+
+def test_restart_waits_for_the_window_unless_it_is_for_now() -> None:
+    """It then takes along what waited."""
+    world = waiting()
+    world.ask(RequestKind.RESTART)
+    assert not restarted(world.rounds(5))
+    assert state(world).waiting[-1] == "the requested restart"
+
+    world.ask(RequestKind.RESTART, NOW)
+    world.rounds(80)
+
+    assert state(world) == MaintenanceStatus(held=state(world).held)
+    assert set(world.members.images.values()) == {NEW}
