@@ -137,7 +137,9 @@ def _is_earlier(draft: Draft, name: str, report: ComputeReport) -> bool:
 
 def last_commit_lsn(draft: Draft) -> Lsn:
     """The last commit of the writers demoted since the last observation. It is usually newer than their last status report."""
-    answers = [outcome.answer for _, outcome in draft.outcomes(Demote)]
+    # A late answer may come from the writer of the state that a restore has left, whose log is another one.
+    own = {*draft.observed.members, *(grant.name for grant in draft.stored.computes)}
+    answers = [outcome.answer for step, outcome in draft.outcomes(Demote) if step.member in own]
     return max((answer.commit_lsn for answer in answers if isinstance(answer, DemoteReply)), default=NO_LSN)
 
 
