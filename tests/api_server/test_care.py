@@ -86,6 +86,7 @@ def test_an_idle_lakebase_is_not_written_even_by_a_restarted_operator(
         "pageservershard/demo-ps-0",
         "compute/demo-1",
         "poddisruptionbudget/demo-sk",
+        "poddisruptionbudget/demo-computes",
         "networkpolicy/demo-members",
     ],
 )

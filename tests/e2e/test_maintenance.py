@@ -80,4 +80,4 @@ def test_lakebases_take_turns_and_a_closed_window_holds_through_a_failover(names
         assert sql(closed, "SELECT answer FROM kept").strip() == "42"
     finally:
         # The usual release would otherwise roll them back, beside the next scenario.
-        namespace.kubectl("delete", "lakebaseclusters", "--all", "--wait=false")
+        namespace.kubectl("delete", "lakebaseclusters", first.name, second.name, closed.name, "--wait=false")

@@ -1,7 +1,6 @@
 """On Kubernetes: turns among lakebases, the image that a pod gets while restarts wait, and what node autoscalers are told."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import cast
@@ -60,20 +59,16 @@ def test_a_turn_counts_from_its_offer_to_the_end_of_the_rollout() -> None:
 
 @pytest.mark.promise("Only so many lakebases roll at a time, and a failed rollout stops the others")
 @pytest.mark.parametrize("stuck", [lakebase("a", FAILED, ignored="older"), lakebase("a", ROLLS, is_paused=True)])
-@pytest.mark.parametrize(
-    "way_on",
-    [
-        lambda turns: turns.seen(lakebase("a", {}, 2)),
-        lambda turns: turns.seen(lakebase("a", FAILED, 2, ignored="new")),
-        lambda turns: turns.gone("a"),
-    ],
-)
-def test_a_failed_rollout_stops_the_others(stuck: Object, way_on: Callable[[Turns], None]) -> None:
+@pytest.mark.parametrize("later", [lakebase("a", {}, 2), lakebase("a", FAILED, 2, ignored="new"), None])
+def test_a_failed_rollout_stops_the_others(stuck: Object, later: Object | None) -> None:
     """Even though a turn is free, until it is repaired, ignored or deleted."""
     turns = started(stuck)
     assert (turns.offer("b"), turns.stopped_by()) == (False, "shop/a")
 
-    way_on(turns)
+    if later is None:
+        turns.gone("a")
+    else:
+        turns.seen(later)
 
     assert (turns.offer("b"), turns.stopped_by()) == (True, "")
 

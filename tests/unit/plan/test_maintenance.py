@@ -18,7 +18,6 @@ from lakebase_operator.plan.operations.maintenance.phases import STALLED_MS_MAX
 from lakebase_operator.plan.planner import plan
 
 OLD, NEW = "engine:0", "engine:1"
-PROMISE = "Restarts wait for the maintenance window, and repairs do not"
 
 
 def unix_ms(text: str) -> int:
@@ -36,9 +35,9 @@ def restarted(steps: list[Step]) -> set[str]:
     return {step.manifest.name for step in steps if isinstance(step, EnsureMember) and step.restarts}
 
 
-def waiting(**spec: object) -> World:
+def waiting(**compute: object) -> World:
     """A lakebase with a closed window, a new image and a new parameter."""
-    world = serving(maintenance=WINDOW, **spec)
+    world = serving(maintenance=WINDOW, compute={"replicas": 1, **compute})
     world.maintenance.image = NEW
     world.declare(postgres={"parameters": {"max_connections": "300"}})
     assert not restarted(world.rounds(5))
@@ -80,7 +79,7 @@ def test_a_mistake_in_the_window_is_named(written: dict[str, str], advice: str) 
         demo(maintenance=WINDOW | written)
 
 
-@pytest.mark.promise(PROMISE)
+@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
 def test_changes_wait_in_silence_until_the_window_opens() -> None:
     """Commands wait for `notInForce`, and sleep for `waiting`, so neither may list them."""
     world = waiting()
@@ -95,7 +94,7 @@ def test_changes_wait_in_silence_until_the_window_opens() -> None:
     assert all('max_connections = "300"' in world.members.manifests[it].files["compute.toml"] for it in world.agents)
 
 
-@pytest.mark.promise(PROMISE)
+@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
 def test_repairs_go_on_with_the_old_image() -> None:
     """A replaced safekeeper restarts the page servers, and a lost primary gets a successor of another name."""
     world = waiting()
@@ -150,7 +149,7 @@ def test_a_branch_waits_with_its_lakebase_except_for_its_own_parameters() -> Non
 
 def test_a_sleeping_lakebase_takes_the_new_image_without_waking() -> None:
     """Waiting restarts do not keep it awake either."""
-    world = waiting(compute={"sleepAfter": "5s"})
+    world = waiting(sleepAfter="5s")
     world.fall_asleep()
 
     world.open_window()

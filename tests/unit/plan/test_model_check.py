@@ -174,7 +174,8 @@ def test_no_walk_stops_a_page_server_without_its_store_or_breaks_a_migration() -
         assert any(status.awaits_store_for for world in worlds for status in world.host.history)
 
 
-@pytest.mark.long
+@pytest.mark.soak
+@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
 def test_no_walk_restarts_outside_the_window_or_is_held_up_by_it() -> None:
     """New images, parameters and requested restarts wait and roll out beside all other operations and faults."""
     overlaps = {overlap for world in walks(WINDOWS, WALKS // 5) for overlap in world.overlaps}

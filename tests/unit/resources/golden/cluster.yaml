@@ -89,6 +89,8 @@ metadata:
     app.kubernetes.io/component: import
   annotations:
     lakebase.dev/revision: first
+    karpenter.sh/do-not-disrupt: 'true'
+    cluster-autoscaler.kubernetes.io/safe-to-evict: 'false'
   ownerReferences:
   - apiVersion: lakebase.dev/v1alpha1
     kind: LakebaseCluster
@@ -180,6 +182,8 @@ metadata:
     app.kubernetes.io/component: import
   annotations:
     lakebase.dev/revision: first
+    karpenter.sh/do-not-disrupt: 'true'
+    cluster-autoscaler.kubernetes.io/safe-to-evict: 'false'
   ownerReferences:
   - apiVersion: lakebase.dev/v1alpha1
     kind: LakebaseCluster
