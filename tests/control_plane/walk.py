@@ -9,8 +9,8 @@ from random import Random
 
 from control_plane.acts import ACTS, BACKUP, DEEPLY_SLEEPY, SLEEPY
 from control_plane.clusters import demo
-from control_plane.sizes import AUTOSCALE
 from control_plane.maintenance import WINDOW
+from control_plane.sizes import AUTOSCALE
 from control_plane.violation import Violation
 from control_plane.world import Planner, World
 from lakebase_operator.plan.client_model import Sessions
@@ -113,9 +113,9 @@ SURROUNDINGS = Mix(
     {**dict.fromkeys(_BRANCHING, 1), "night": 6, "upgrade": 1, "kill primary": 1, "lose call": 1},
 )
 WINDOWS = Mix(
-    {**STORAGE_SLEEP.spec, "maintenance": WINDOW},
+    {**EVERYTHING.spec, "compute": {**DEEPLY_SLEEPY, "autoscale": AUTOSCALE}, "maintenance": WINDOW},
     {**EVERYTHING.always, "maintain": 12, "next hour": 3},
-    {**EVERYTHING.sometimes, "upgrade": 1, "kill primary": 3},
+    {**EVERYTHING.sometimes, **dict.fromkeys(_SIZING, 2), "upgrade": 1, "kill primary": 3},
 )
 MIXES = {
     "windows": WINDOWS,

@@ -54,8 +54,8 @@ from lakebase_operator.plan.model import (
     Stored,
     WriteStatus,
 )
-from lakebase_operator.plan.operations.sizes.rule import size_of
 from lakebase_operator.plan.operations.maintenance.held import held_values
+from lakebase_operator.plan.operations.sizes.rule import size_of
 from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeReport, LastReport, MigrationReport, SafekeeperReport

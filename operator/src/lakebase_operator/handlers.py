@@ -39,8 +39,8 @@ from lakebase_operator.platform.kubernetes.reconciler import RESTART_SECONDS, Cl
 from lakebase_operator.platform.kubernetes.removal import begin_removals
 from lakebase_operator.platform.kubernetes.settings import Settings, read_settings
 from lakebase_operator.platform.kubernetes.tenancy import report_strays
-from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, lakebase_of, metadata
 from lakebase_operator.platform.kubernetes.turns import Turns
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, lakebase_of, metadata
 from lakebase_operator.platform.kubernetes.watchdog import guard
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.measurements import Measurements, measure, read_port

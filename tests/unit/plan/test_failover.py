@@ -659,3 +659,13 @@ def test_a_second_change_remembers_the_leases_of_the_first_writer() -> None:
     assert [step.predecessor_ended for step in granted] == [False]
     world.settle()
     assert status_of(world).unproven == ()
+
+
+def test_a_late_answer_from_the_writer_of_another_state_is_no_commit() -> None:
+    """Regression: after a restore, the old log's end got into the status, and would have stopped the next failover."""
+    world = ready()
+    late = Applied(Demote("demo-9", 1), Outcome(Result.DONE, answer=DemoteReply(Lsn(1 << 32))))
+
+    decided = plan(world.cluster, replace(look(world), outcomes=(late,), generation=2))
+
+    assert decided.status.commit_lsn.startswith("0/")

@@ -83,7 +83,9 @@ def walks(mix: Mix, count: int) -> Iterator[World]:
 
 
 @pytest.mark.promise("No order of faults makes the operator lose a commit, or keeps it from healing the lakebase")
-@pytest.mark.parametrize("name", ["failovers", "resharding", "sleep", "branches", "spares", "sizes", "windows", "everything"])
+@pytest.mark.parametrize(
+    "name", ["failovers", "resharding", "sleep", "branches", "spares", "sizes", "windows", "everything"]
+)
 def test_one_walk_breaks_no_rule(name: str) -> None:
     """The short form of the tests below, with a seed that they do not take."""
     assert walk(MIXES[name], FIRST_SEED + WALKS).acknowledged

@@ -13,13 +13,3 @@ def test_a_wrong_name_or_type_is_refused(change: dict[str, object]) -> None:
 
     with pytest.raises(ValidationError, match=next(iter(change))):
         grant.but(**change)
-
-
-def test_a_late_answer_from_the_writer_of_another_state_is_no_commit() -> None:
-    """Regression: after a restore, the old log's end got into the status, and would have stopped the next failover."""
-    world = ready()
-    late = Applied(Demote("demo-9", 1), Outcome(Result.DONE, answer=DemoteReply(Lsn(1 << 32))))
-
-    decided = plan(world.cluster, replace(look(world), outcomes=(late,), generation=2))
-
-    assert decided.status.commit_lsn.startswith("0/")

@@ -156,5 +156,6 @@ def hosted(branch: Branch, base: ClusterSpec) -> HostedBranch:
         "roles": tuple(role.model_copy(update={"client_certificate": False}) for role in base.roles),
         "fenced": False,
     }
-    overrides = [*SMALL_SETTINGS, *own.postgres.parameters, *([OWN_RESOURCES] if own.compute.resources else [])]
+    has_size = own.compute.resources or own.compute.autoscale
+    overrides = [*SMALL_SETTINGS, *own.postgres.parameters, *([OWN_RESOURCES] if has_size else [])]
     return HostedBranch(branch.metadata, base.model_copy(update=changes), frozenset(map(str.lower, overrides)))

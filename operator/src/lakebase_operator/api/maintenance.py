@@ -48,7 +48,7 @@ class HeldSpec(OperatorModel):
     parameters: dict[str, str] = Field(default_factory=dict)
     """Those that need a restart."""
     compute_resources: dict[str, object] = Field(default_factory=dict)
-    """They count only while parameters wait, which may not fit into less memory."""
+    """`resources` and `autoscale`. They count only while parameters wait, which may not fit into less memory."""
     overlay: dict[str, object] | None = None
     """Absent if it is too large for the status; it then does not wait."""
 

@@ -8,7 +8,7 @@ import json
 from dataclasses import replace
 
 from lakebase_operator.api.cluster import OWN_RESOURCES, ClusterSpec, Declared, HostedBranch, Overlay
-from lakebase_operator.api.container import Resources
+from lakebase_operator.api.compute import Compute
 from lakebase_operator.api.maintenance import Held, HeldSpec
 from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ClusterStatus
@@ -27,7 +27,9 @@ def declared_values(spec: ClusterSpec, fleet: ObservedFleet) -> Held | None:
         postgres_image=spec.postgres.image,
         pooler_image=spec.pooler.image if spec.pooler else "",
         parameters={name: value for name, value in spec.postgres.parameters.items() if needs_restart(name)},
-        compute_resources=spec.compute.resources.model_dump(mode="json", by_alias=True, exclude_defaults=True),
+        compute_resources=spec.compute.model_dump(
+            mode="json", include={"resources", "autoscale"}, by_alias=True, exclude_defaults=True
+        ),
         overlay=overlay if len(json.dumps(overlay)) <= _OVERLAY_BYTES_MAX else None,
     )
     return Held(engine_image=fleet.engine_image, spec=parts)
@@ -61,8 +63,8 @@ def in_force(cluster: Declared, held: Held | None) -> Declared:
         "pooler": spec.pooler and spec.pooler.model_copy(update={"image": parts.pooler_image}),
     }
     if parameters != declared and OWN_RESOURCES not in own:
-        resources = Resources.model_validate(parts.compute_resources)
-        changes["compute"] = spec.compute.model_copy(update={"resources": resources})
+        size = Compute.model_validate(parts.compute_resources)
+        changes["compute"] = spec.compute.model_copy(update={"resources": size.resources, "autoscale": size.autoscale})
     if parts.overlay is not None:
         changes["overlay"] = Overlay.model_validate(parts.overlay)
     spec = spec.model_copy(update=changes)
@@ -81,7 +83,7 @@ def changes_between(held: Held, wanted: Held) -> tuple[str, ...]:
         "postgres.image": old.postgres_image != new.postgres_image,
         "pooler.image": old.pooler_image != new.pooler_image,
         **dict.fromkeys(names, True),
-        "compute.resources": bool(names) and old.compute_resources != new.compute_resources,
+        "the computes' size": bool(names) and old.compute_resources != new.compute_resources,
         "overlay": old.overlay is not None and old.overlay != new.overlay,
     }
     return (*found, *(name for name, is_changed in differs.items() if is_changed))
