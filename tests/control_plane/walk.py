@@ -12,7 +12,7 @@ from control_plane.clusters import demo
 from control_plane.maintenance import WINDOW
 from control_plane.sizes import AUTOSCALE
 from control_plane.violation import Violation
-from control_plane.world import Planner, World
+from control_plane.world import HOUR_MS, Planner, World
 from lakebase_operator.plan.client_model import Sessions
 from lakebase_operator.plan.planner import plan
 
@@ -173,6 +173,8 @@ def run(world: World, acts: Sequence[Act], heal: Callable[[World], None] = World
     if world.cluster.spec.compute.autoscale and not world.site.local_proxy:
         world.until("sized", lambda: not any(next(world.sizes.differences(it), "") for it in world.loops))
     if world.cluster.spec.maintenance:
+        # A branch that lives for an hour must not expire while the last client waits for it.
+        world.now += HOUR_MS
         world.open_window()
         world.converge()
     if world.cluster.spec.compute.sleep_after:
