@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import subprocess
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -313,11 +314,16 @@ def test_standbys_verification_gets_the_majors_that_its_image_has(tmp_path: Path
         program.parent.mkdir(parents=True, exist_ok=True)
         program.touch(0o755)
         program.write_text('#!/bin/sh\necho "$@"\n')
-    line = [str(word).replace("/usr/lib/postgresql", ".") for word in (*found["command"], *found["args"])]
+    (tmp_path / "sql-report").write_text("logins")
+    line = [
+        re.sub("/usr/lib/postgresql|/tmp|/dev(?=/termination)", ".", str(it))
+        for it in (*found["command"], *found["args"])
+    ]
 
     said = subprocess.check_output(line, cwd=tmp_path, env={"PATH": f"{tmp_path}:{os.defpath}"}, text=True)
 
     assert [word for word in said.split() if word.startswith("--postgres-bin")] == ["--postgres-bin=./17/bin"]
+    assert (tmp_path / "termination-log").read_text() == "logins"
 
 
 def test_failed_init_container_is_not_taken_for_a_lost_node() -> None:

@@ -120,8 +120,13 @@ def _logins(lakebase: Target, state: StandbyStatus) -> Iterator[str]:
         lakebase.login()
     except (CommandFailed, NoPassword):
         yield "the application's user will get a new password, since the source's was not copied here (docs/guides/standby.md)"
-    if lakebase.accepted_spec().certificate_authority is None:
-        yield "on Kubernetes, clients that verify the server's certificate will need this lakebase's ca.crt"
+    spec = lakebase.accepted_spec()
+    if spec.certificate_authority is None:
+        yield "clients that verify the server's certificate will need this lakebase's ca.crt"
+    if spec.certified_roles:
+        yield "roles with clientCertificate will need the certificates that this lakebase issues"
+    if spec.tenants is not None:
+        yield "the owners of Database resources get the passwords that are stored here, whatever the source had"
 
 
 def _left_to_do(status: ClusterStatus) -> Iterator[str]:
