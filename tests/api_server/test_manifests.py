@@ -98,6 +98,7 @@ def example(**changes: object) -> Document:
         ("spec.objectStorage.url", "s3://other/demo", "the data is there: export the lakebase"),
         ("spec.backup", {"to": {"url": "s3://b"}, "schedule": "often"}, "spec.backup.schedule in body should match"),
         ("spec.backup", {"to": {"url": "s3://b"}, "renewAfter": "36h"}, "write whole days"),
+        ("spec.backup", {"to": {"url": "s3://b"}, "maxLoss": "10s"}, "maxLoss needs stream: true"),
         ("spec.bootstrap.restore", {"from": "s3://b"}, "write restore without initdb and import"),
         ("spec.failover.detection", "fast", "spec.failover.detection in body should match"),
         ("spec.failover.detection", "100ms", "write at least 500ms"),

@@ -51,6 +51,14 @@ class Agent:
     """The process was started without `standby`."""
     ended_term: int = 0
     """The last term of a spare's process, which it goes on reporting."""
+    given_max_loss_ms: int = 0
+    knows_max_loss: bool = True
+    """False for an older engine."""
+
+    @property
+    def max_loss_ms(self) -> int:
+        """The limit that the agent obeys."""
+        return self.given_max_loss_ms if self.knows_max_loss else 0
 
     @property
     def awake(self) -> bool:
@@ -84,6 +92,7 @@ class Agent:
             replay_lsn=Lsn(self.replay),
             shard_map_version=self.shard_map_version,
             shards=self.shards,
+            max_loss_ms=self.max_loss_ms,
         )
 
     def start(self, now: int) -> None:

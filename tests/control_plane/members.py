@@ -9,7 +9,7 @@ from control_plane.nodes import Nodes
 from control_plane.page_service import PageServer
 from control_plane.proxy import Proxy
 from control_plane.safekeeper import Safekeeper
-from control_plane.shipper import Shipper, Stream
+from control_plane.shipper import Shipper, Stream, limit_in
 from control_plane.site import SimulatedSite
 from control_plane.storage import Storage
 from control_plane.violation import Violation
@@ -150,6 +150,7 @@ class Members:
             case Role.SHIPPER:
                 if starts:
                     self.shippers[name] = Shipper.of(manifest, now)
+                self.shippers[name].promise_ms = limit_in(manifest)
             case Role.LAKEHOUSE | Role.LAKE_REPLICA:
                 raise NotImplementedError("no manifest of this world has a lakehouse")
 
@@ -197,7 +198,7 @@ class Members:
             agent = self.agents[name] = Agent(name, writer, "", branch=branch)
         if is_outdated:
             agent.kill(now, lose_disk=not agent.disk)
-        agent.disk = agent.disk or self._new_id()
+        agent.disk, agent.given_max_loss_ms = agent.disk or self._new_id(), limit_in(manifest)
         if not agent.running:
             text = manifest.files["compute.toml"]
             if f'"{SimulatedSite().postgres_bin_dir(self.storage.data[branch].postgres_major)}"' not in text:

@@ -46,6 +46,7 @@ class Stream:
     handover: int = 0
     logins: LoginsReply = field(default_factory=LoginsReply)
     """How a standby's logins differ from those in the data."""
+    max_loss_ms: int = 0
 
     def carry_out(self, step: StreamJob) -> ObservedJob:
         """Runs a standby's job to its end."""
@@ -53,7 +54,7 @@ class Stream:
         match step:
             case StreamLookJob():
                 found = {"complete_at": format_time(self.complete_ms), "has_gap": False, "sealed_by": self.sealed_by}
-                message = f'"stream":{json.dumps(dict(found, is_ended=self.is_ended))}'
+                message = f'"stream":{json.dumps(dict(found, is_ended=self.is_ended, max_loss_ms=self.max_loss_ms))}'
             case SealJob() if problem or self.is_read_only or self.sealed_by not in (None, step.by):
                 problem = problem or "the seal is refused"
             case SealJob() if step.is_planned and not self.is_ended:
@@ -65,10 +66,15 @@ class Stream:
             case EndStreamJob() | CancelEndJob():
                 self.is_ended, self.handover = isinstance(step, EndStreamJob), step.number
             case SealJob():
-                self.sealed_by, message = step.by, "the stream continues backup 1; it is sealed"
+                self.sealed_by, message = step.by, "the stream continues backup 1; it is sealed with object 7"
             case StandbyVerificationJob():
                 name, problem = "proof", "an object is damaged" if self.is_damaged else problem
         return ObservedJob(name, step.key, JobState.FAILED if problem else JobState.SUCCEEDED, problem or message)
+
+
+def limit_in(manifest: Manifest) -> int:
+    """The `maxLoss` in the files of a compute or a shipper."""
+    return tomllib.loads(manifest.files.get("max-loss.toml", "")).get("limit_ms", 0)
 
 
 @dataclass
@@ -80,6 +86,7 @@ class Shipper:
     since_ms: int
     state: str = "starting"
     commit_lsn: int = 0
+    promise_ms: int = 0
 
     @classmethod
     def of(cls, manifest: Manifest, now: int) -> Self:
@@ -96,13 +103,16 @@ class Shipper:
         self.state = "sealed" if stream.sealed_by else "ended" if stream.is_ended else "shipping"
         if self.state == "shipping" and 2 * len(serving) > len(self.safekeepers):
             stream.branch, stream.lsn, stream.complete_ms = self.branch, self.commit_lsn, now
+            stream.max_loss_ms = self.promise_ms
 
     def report(self, stream: Stream, backups: Sequence[tuple[str, int]], now: int) -> ShipperReport:
         """backups: the branch and the position of each."""
         trouble = f"the stream cannot be written: request {now} has failed" if stream.is_away else None
         if self.state == "starting" or stream.branch != self.branch:
             sealed_by = stream.sealed_by if self.state == "sealed" else None
-            return ShipperReport(self.branch, self.state, sealed_by=sealed_by, trouble=trouble)
+            return ShipperReport(
+                self.branch, self.state, sealed_by=sealed_by, trouble=trouble, is_cut_off=stream.is_away
+            )
         due = "first" if not backups else "gap" if backups[-1][0] != self.branch else "size" if stream.is_long else None
         return ShipperReport(
             self.branch,
@@ -114,4 +124,6 @@ class Shipper:
             handover=stream.handover,
             sealed_by=stream.sealed_by if self.state == "sealed" else None,
             trouble=trouble,
+            is_cut_off=stream.is_away,
+            max_loss_ms=stream.max_loss_ms,
         )

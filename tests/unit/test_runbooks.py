@@ -46,6 +46,7 @@ NO_ROW_IN_ENGINE = {
     "io_uring is forbidden or absent here; using ordinary I/O, which costs more CPU per commit",
     "io_uring is forbidden or absent here; using ordinary I/O, which costs more CPU per page",
     "layer file cannot be removed",
+    "maxLoss stays as it is: ",
     "no WAL from a safekeeper",
     "no random number can be had",
     "no replica can start before the next checkpoint",

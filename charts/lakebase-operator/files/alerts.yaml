@@ -178,6 +178,13 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: it has had no backup since its promotion"
           runbook_url: docs/operations/monitoring.md#lakebasepromotedwithoutbackup
+      - alert: LakebaseCommitsHeld
+        expr: max by (namespace, cluster) (lakebase_compute_commits_held) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: commits wait, since its stream is more than maxLoss behind"
+          runbook_url: docs/operations/monitoring.md#lakebasecommitsheld
       - alert: LakebasePoolersAway
         expr: |-
           max by (namespace, cluster) (lakebase_operator_condition{type="Pooler"}) == 0

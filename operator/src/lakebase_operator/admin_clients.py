@@ -522,6 +522,8 @@ def _compute_report(reply: replies.ComputeStatus) -> ComputeReport:
         unsupported_record=reply.unsupported_record or "",
         postgres_check=next((check for check in PostgresCheck if check == reply.postgres_check), None),
         postgres_check_message=reply.postgres_check_message or "",
+        max_loss_ms=reply.max_loss_ms or 0,
+        commits_held=reply.commits_held or "",
         followed_settings=None if followed is None else {name: str(value) for name, value in followed.items()},
         hba_sha256=reply.hba_sha256,
         refused_settings=tuple(f"{name}: {why}" for name, why in sorted(reply.refused_settings.items())),

@@ -22,6 +22,8 @@ TO = {"url": "s3://second/demo"}
         ({"keep": {"daily": -1}}, "keep.daily"),
         ({"keep": {"daily": "7"}}, "keep.daily"),
         ({"prove": "hourly"}, "weekly"),
+        ({"maxLoss": "10s"}, "maxLoss needs stream: true"),
+        ({"stream": True, "maxLoss": "1s"}, "write 5s to 2min"),
         ({"renewAfter": "36h"}, "whole days"),
         ({"to": {"url": "second"}}, "s3://BUCKET"),
         ({"to": {"url": "file:///objects/"}}, "lost together"),

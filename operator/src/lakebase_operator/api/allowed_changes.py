@@ -7,6 +7,7 @@ too.
 from collections.abc import Iterator
 from typing import cast
 
+from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST
 from lakebase_operator.api.bootstrap import RESTORE_FIXED, Bootstrap
 from lakebase_operator.api.branch import FIXED, BranchSpec
 from lakebase_operator.api.cluster import ClusterSpec
@@ -28,6 +29,10 @@ def check_change(
             f"spec.objectStorage.url: {after.object_storage.url!r}: the data is in {before.object_storage.url!r}: write that, "
             "or export the lakebase and import it there"
         )
+    old, new = before.backup, after.backup
+    # Only the shipper of the old stream can withdraw the limit there.
+    if old is not None and old.max_loss and not (new is not None and new.stream and new.to.url == old.to.url):
+        problems.append(MAX_LOSS_GOES_FIRST)
     if is_made:
         problems += _check_bootstrap(before.bootstrap, after.bootstrap, is_declared=is_declared)
     return problems

@@ -1,9 +1,9 @@
 """`spec.backup`: where backups go, when they are made and verified, and which of them are kept."""
 
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, Self
 
-from pydantic import AfterValidator, Field
+from pydantic import AfterValidator, ConfigDict, Field, model_validator
 
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.object_storage import ObjectStorage, Url
@@ -15,6 +15,13 @@ _HOUR_MS = 3_600_000
 _KEEP_DAYS_MAX = 36_500
 _RENEW_MS_MAX = 3650 * DAY_MS
 _WHOLE_DAYS = "write whole days, 1d to 3650d"
+_LOSS_MS_MIN, _LOSS_MS_MAX = 5_000, 120_000
+"""`LIMITS_MS` of the engine."""
+_LOSS_ADVICE = "write 5s to 2min: with less, commits would wait for each object, and a promotion waits this long"
+_NEEDS_STREAM = "maxLoss needs stream: true"
+MAX_LOSS_GOES_FIRST = (
+    "spec.backup: a standby relies on maxLoss: remove that first, and then stop or move the stream in a second change"
+)
 _SQL_CHARACTERS_MAX = 16_384
 """The statements reach a pod as one argument or variable, which Linux limits to 128 KiB."""
 
@@ -61,6 +68,10 @@ class Verify(Model):
 class Backup(Model):
     """Backups to a second object store. Each copies only the layers that the store lacks. Branches are not backed up."""
 
+    model_config = ConfigDict(
+        json_schema_extra=rules(("!has(self.maxLoss) || (has(self.stream) && self.stream)", _NEEDS_STREAM))
+    )
+
     to: BackupStorage
     schedule: Annotated[str, AfterValidator(check_schedule)] = Field(
         default="0 * * * *", max_length=256, json_schema_extra={"pattern": f"^({SCHEDULE_PATTERN})$"}
@@ -68,6 +79,12 @@ class Backup(Model):
     """Five fields of cron or a name like `@daily`, in UTC; `continuous` is every minute. The first backup is made at once."""
     stream: Annotated[bool, Field(strict=True)] | None = Field(default=None, exclude_if=lambda value: value is None)
     """True also copies committed WAL to `to` each second, so that a restore loses only seconds."""
+    max_loss: Annotated[DurationMs, within(_LOSS_ADVICE, _LOSS_MS_MIN, _LOSS_MS_MAX)] | None = Field(
+        default=None,
+        exclude_if=lambda value: value is None,
+        json_schema_extra=rules((f"{SELF_MS} >= {_LOSS_MS_MIN} && {SELF_MS} <= {_LOSS_MS_MAX}", _LOSS_ADVICE)),
+    )
+    """Commits wait while the stream is further behind, so a standby loses no more, and is never a second writer. 5s to 2min."""
     keep: Keep = Keep(last=24, daily=7, weekly=4, monthly=12)
     prove: VerificationInterval = VerificationInterval.WEEKLY
     verify: Verify | None = None
@@ -82,6 +99,12 @@ class Backup(Model):
     """Set to false if the credentials cannot delete. Expired backups then remain until you run `lakebase engine backup prune`."""
     max_rate_mib: Annotated[int, Field(ge=1, le=1_000_000, strict=True)] | None = None
     """Limit for a backup's average copy rate, in MiB/s. Unset: 40 on one machine, and no limit on Kubernetes."""
+
+    @model_validator(mode="after")
+    def _limits_a_stream(self) -> Self:
+        if self.max_loss is not None and not self.stream:
+            raise ValueError(_NEEDS_STREAM)
+        return self
 
 
 def parse_keep_hours(text: str) -> int:

@@ -15,7 +15,7 @@ from pydantic import (
 )
 from pydantic.config import JsonDict
 
-from lakebase_operator.api.backup import Backup
+from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST, Backup
 from lakebase_operator.api.bootstrap import RESTORE_FIXED, STANDBY_FIXED, STANDBY_STAYS, Bootstrap, Initdb, Standby
 from lakebase_operator.api.compute import Compute, Volume
 from lakebase_operator.api.container import Resources
@@ -80,6 +80,11 @@ CHANGES = rules(
         "spec.bootstrap.initdb.postInitSQL: it was carried out when the lakebase was made: leave it as it was",
     ),
     *(_stays_after_restore(name, empty) for name, empty in RESTORE_FIXED.items()),
+    (
+        "!(has(oldSelf.spec.backup) && has(oldSelf.spec.backup.maxLoss)) || (has(self.spec.backup) && "
+        "has(self.spec.backup.stream) && self.spec.backup.stream && self.spec.backup.to.url == oldSelf.spec.backup.to.url)",
+        MAX_LOSS_GOES_FIRST,
+    ),
     ("has(self.spec.standby) == has(oldSelf.spec.standby)", STANDBY_STAYS),
     (
         "!(has(self.status) && has(self.status.standby) && has(self.spec.standby) && has(oldSelf.spec.standby)) || "

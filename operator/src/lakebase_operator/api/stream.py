@@ -51,6 +51,8 @@ class StreamStatus(OperatorModel):
     handover: Handover | None = Field(default=None, exclude_if=lambda value: value is None)
     cancelled: int = 0
     """The number of the last handover that was cancelled."""
+    max_loss_ms: int = Field(default=0, exclude_if=lambda value: not value)
+    """The `maxLoss` that all computes obey, so that the stream may promise it."""
 
 
 @dataclass(frozen=True)
@@ -66,16 +68,15 @@ class ShipperReport:
     handover: int = 0
     sealed_by: str | None = None
     trouble: str | None = None
+    is_cut_off: bool = False
+    """The stream cannot be read or written, so `state` may be out of date."""
+    max_loss_ms: int = 0
+    """The limit that the newest object promises."""
 
     @property
     def is_open(self) -> bool:
         """Whether the stream was read, and lets this lakebase write."""
         return self.state in ("shipping", "displaced")
-
-    @property
-    def is_cut_off(self) -> bool:
-        """Whether the stream fails, so that `state` may be out of date (`engine/crates/shipper/src/process.rs`)."""
-        return (self.trouble or "").startswith("the stream cannot be written")
 
     @property
     def summary(self) -> str:
@@ -103,6 +104,15 @@ class StreamReach(OperatorModel):
     is_ended: bool = False
     """The source has handed over, so the stream has all of its commits."""
     sealed_by: str = ""
+    max_loss_ms: int = Field(default=0, exclude_if=lambda value: not value)
+    """The source acknowledges no commit later than this behind the stream; 0 if it has no `maxLoss`."""
+
+
+class SealedState(OperatorModel):
+    """What a promotion has reported, and therefore restores."""
+
+    backup: int
+    last_object: int
 
 
 class StandbyStatus(OperatorModel):
@@ -134,6 +144,7 @@ class StandbyStatus(OperatorModel):
     is_planned: bool = False
     seal: str = ""
     """What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase."""
+    sealed: SealedState | None = Field(default=None, exclude_if=lambda value: value is None)
     sealed_ms: int = 0
 
     @property

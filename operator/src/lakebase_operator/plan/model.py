@@ -23,6 +23,7 @@ from types import MappingProxyType
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, Identity
+from lakebase_operator.api.stream import SealedState
 from lakebase_operator.plan.branch_model import (
     BranchList,
     BranchStep,
@@ -533,6 +534,8 @@ class ImportJob:
     identity: Identity
     shards: int
     key: str
+    sealed: SealedState | None = None
+    """What the restore of a promotion takes, in place of the newest state."""
 
 
 @dataclass(frozen=True)

@@ -254,6 +254,10 @@ class ComputeReport:
     postgres_check: PostgresCheck | None = None
     """None for a tested release, and from an older agent."""
     postgres_check_message: str = ""
+    max_loss_ms: int = 0
+    """The `backup.maxLoss` that the agent obeys as a primary; 0 if none."""
+    commits_held: str = ""
+    """Why commits wait because of that limit."""
     followed_settings: Mapping[str, str] | None = None
     """The reloadable settings that PostgreSQL was last told to read; None from an older agent."""
     hba_sha256: str | None = None

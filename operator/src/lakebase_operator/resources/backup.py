@@ -4,6 +4,7 @@ from lakebase_operator.api.backup import DAY_MS, Backup
 from lakebase_operator.api.bootstrap import Restore
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import Identity
+from lakebase_operator.api.stream import SealedState
 
 BACKUP_JOB = "backup"
 VERIFICATION_JOB = "proof"
@@ -54,9 +55,13 @@ def verification_arguments(
     return [*found, *(f"--parameter={name}={value}" for name, value in parameters)]
 
 
-def restore_arguments(restore: Restore, identity: Identity, shards: int, object_storage_url: str) -> list[str]:
+def restore_arguments(
+    restore: Restore, identity: Identity, shards: int, object_storage_url: str, sealed: SealedState | None = None
+) -> list[str]:
     """Returns the arguments that make the lakebase `identity` from a backup."""
     chosen = {"from": restore.source, "of": restore.of, "at": restore.at, "number": restore.number}
+    if sealed is not None:
+        chosen |= {"number": sealed.backup, "stream-through": sealed.last_object}
     found = ["backup", "restore", *(f"--{name}={value}" for name, value in chosen.items() if value)]
     found += [f"--object-storage={object_storage_url}", f"--cluster={identity.cluster}", f"--branch={identity.branch}"]
     found.append(f"--shards={shards}")

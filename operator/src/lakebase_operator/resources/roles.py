@@ -165,6 +165,7 @@ ROLES: Mapping[Role, RoleRecord] = {
         disk=Disk.MEMORY,
         stop_seconds=5,
         stop_order=25,
+        has_service=True,  # A primary with `maxLoss` asks it for a lease.
         backup_store=stream_store,
         is_optional=True,
         report=ShipperReport,

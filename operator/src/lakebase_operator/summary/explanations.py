@@ -157,6 +157,15 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Wait for the next backup, which starts by itself.",
         quotes=False,
     ),
+    "CommitsHeld": Explanation(
+        "Commits wait, because the stream of WAL to the backups' store is more than backup.maxLoss behind.",
+        "Repair the stream. Removing backup.maxLoss releases them at once, but is safe only if nobody promotes the standby.",
+        weight=Weight.OUTAGE,
+    ),
+    "MaxLossPending": Explanation(
+        "A change of backup.maxLoss is not in force yet. It needs all computes, with an engine that knows the field.",
+        weight=Weight.WORK,
+    ),
     "StreamSealed": Explanation(
         "A standby has taken over. This lakebase will never accept writes again.",
         "Send clients to the standby. Commits that did not reach it can be read in a branch:",

@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Callable, Iterator
 
 from lakebase_operator.api.point_in_time import format_time
+from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import PLANNED, STANDBY_PHASE, StandbyStatus
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
@@ -107,7 +108,12 @@ def _losses(state: StandbyStatus) -> Iterator[str]:
         yield f"the last verification has failed: {state.verification_problem}"
     if state.lag_ms is not None and state.lag_ms < _LIVE_MS_MAX:
         yield "the source may still be running: to lose nothing, run `handover` there first"
-    else:
+    if reach.max_loss_ms:
+        limit = format_duration(reach.max_loss_ms)
+        loss = "" if reach.has_gap else f", and at most {limit} of commits are lost"
+        yield f"the source has maxLoss: {limit}, for which the promotion waits. Then only this lakebase writes{loss}"
+        yield "that does not hold if maxLoss was removed there while the source could not reach that bucket"
+    elif state.lag_ms is None or state.lag_ms >= _LIVE_MS_MAX:
         yield "a source that cannot reach that bucket goes on accepting writes: keep its clients away"
 
 

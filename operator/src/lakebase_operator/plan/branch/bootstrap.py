@@ -115,7 +115,8 @@ def _import(draft: Draft, job: ObservedJob | None) -> None:
         draft.wait(f"bootstrap: the import waits: {job.message}")
     attempts = state.import_attempts if state.import_generation == observed.generation else 0
     if attempts > 0 and not _has_failed(draft, job):
-        draft.do(ImportJob(identity, draft.spec.page_servers.first_shards, _key(draft)))
+        sealed = draft.stored.standby.sealed if draft.stored.standby else None
+        draft.do(ImportJob(identity, draft.spec.page_servers.first_shards, _key(draft), sealed))
     elif attempts < IMPORT_ATTEMPTS_MAX or _is_due_again(draft) or _was_interrupted(job):
         if state.import_attempts > 0:
             # Each run gets a new branch, so that it cannot collide with what an earlier run left or is still writing.

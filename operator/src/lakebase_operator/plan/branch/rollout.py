@@ -37,6 +37,7 @@ from lakebase_operator.plan.core.computes import (
     silent_ms,
 )
 from lakebase_operator.plan.core.draft import Draft, Kind
+from lakebase_operator.plan.core.max_loss import obeyed_limit_ms
 from lakebase_operator.plan.core.postgres_check import (
     has_postgres_to_lose,
     is_trial_without_room,
@@ -57,6 +58,7 @@ from lakebase_operator.plan.core.restart_marks import marked
 from lakebase_operator.plan.core.seal import is_returning
 from lakebase_operator.plan.model import ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
+from lakebase_operator.resources.max_loss import obeying
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server as page_server_manifest
 from lakebase_operator.resources.safekeeper import safekeeper
@@ -154,7 +156,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
     safekeepers = [grant for grant in stored.safekeepers if grant.disk]
 
     def render(grant: ComputeGrant, preloads: bool) -> Manifest:
-        return compute(
+        manifest = compute(
             draft.cluster,
             draft.identity,
             grant,
@@ -168,6 +170,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             holds_jobs=holds_jobs(draft),
             preloaded=wanted_preloads(draft) if preloads else {},
         )
+        return obeying(manifest, obeyed_limit_ms(draft), draft.name, draft.site)
 
     preloads = _preloads(draft, render)
     outdated: list[Manifest] = []

@@ -45,7 +45,9 @@ class Jobs:
         """
         seen, pod = self.seen().get(IMPORT), self._pod(IMPORT)
         user = reader_of(pod) if pod is not None else None
-        made = import_pod(cluster, self._owner, step.identity, step.shards, step.key, self.defaults, user=user)
+        made = import_pod(
+            cluster, self._owner, step.identity, step.shards, step.key, self.defaults, user=user, sealed=step.sealed
+        )
         document = hashed(made)
         if seen is not None and seen.key == step.key and seen.state is not JobState.FAILED:
             has_begun = seen.state is not JobState.RUNNING or not seen.message

@@ -51,6 +51,7 @@ from lakebase_operator.platform.local.state_files import write_status
 from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.resources.client_tls import hostnames_of
+from lakebase_operator.resources.max_loss import MAX_LOSS_FILE
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.postgres_metrics import METRICS_FILE
 from lakebase_operator.resources.roles import ROLES
@@ -151,8 +152,8 @@ class Applier:
             # PostgreSQL reads its own configuration files; the main file is the agent's.
             group = None if file == _main_file(manifest) else self._postgres_group(manifest.role)
             write_durably(directory / file, content, group=group)
-        if METRICS_FILE not in manifest.files:
-            (directory / METRICS_FILE).unlink(missing_ok=True)
+        for file in {METRICS_FILE, MAX_LOSS_FILE} - manifest.files.keys():
+            (directory / file).unlink(missing_ok=True)
         note.write(directory)
 
     def _postgres_group(self, role: Role) -> int | None:

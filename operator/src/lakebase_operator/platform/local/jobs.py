@@ -164,7 +164,7 @@ class Jobs:
         if restore is None:
             return await self._import_pgdata(cluster, step)
         await self._make_scratch(self._import_job)
-        arguments = restore_arguments(restore, step.identity, step.shards, settings.object_storage_url)
+        arguments = restore_arguments(restore, step.identity, step.shards, settings.object_storage_url, step.sealed)
         environment = job_environment(restore.storage, cluster.spec.object_storage.kms_key)
         await self._run_on(self._import_job, [settings.engine.lakebase, *arguments], environment)
         return ""

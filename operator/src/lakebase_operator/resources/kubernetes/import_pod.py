@@ -11,6 +11,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.bootstrap import VolumeClaimReference
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import Identity
+from lakebase_operator.api.stream import SealedState
 from lakebase_operator.resources.backup import restore_arguments
 from lakebase_operator.resources.initdb import OPTIONS
 from lakebase_operator.resources.kubernetes.job import (
@@ -88,6 +89,7 @@ def import_pod(
     defaults: Defaults,
     *,
     user: int | None = None,
+    sealed: SealedState | None = None,
 ) -> Object:
     """Returns the import pod. key: identifies the attempt, in an annotation; user: the owner of the source files, if known."""
     name, storage = naming.import_job(owner.name), cluster.spec.object_storage
@@ -96,7 +98,7 @@ def import_pod(
     assert (claim is None) == (declared is None), "a manifest of Kubernetes names no other source"
     restore = cluster.spec.bootstrap.restore
     if restore is not None:
-        script, arguments = _RUN_ENGINE, literal(restore_arguments(restore, identity, shards, storage.url))
+        script, arguments = _RUN_ENGINE, literal(restore_arguments(restore, identity, shards, storage.url, sealed))
     else:
         programs = PodSite.postgres_bin_dir(cluster.spec.postgres.major_version)
         script, given = (_FRESH, programs) if claim is None else (_EXISTING, f"{_SOURCE}/{claim.path}".rstrip("/"))

@@ -34,5 +34,6 @@ def notice_seal(draft: Draft, _log: Log) -> None:
             # This ends the plan: later recipes would advise to release the fence.
             draft.grant(last_request=request.id)
     elif report is not None and report.sealed_by:
-        draft.grant(stream=StreamStatus(url=stored.stream.url if stored.stream else "", sealed_by=report.sealed_by))
+        url = stored.stream.url if stored.stream else ""
+        draft.grant(stream=StreamStatus(url=url, sealed_by=report.sealed_by, max_loss_ms=report.max_loss_ms))
         draft.event("StreamSealed", sealed_text(report.sealed_by), warning=True)

@@ -8,10 +8,12 @@ from lakebase_operator.api.status import Topic
 from lakebase_operator.api.stream import StreamStatus
 from lakebase_operator.plan.branch.rollout import keep_member
 from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.max_loss import promised_limit_ms
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.seal import awaits_stream, shipper_report, ships_other_log
 from lakebase_operator.plan.model import RemoveMember
 from lakebase_operator.plan.operations.standby.status import is_current
+from lakebase_operator.resources.max_loss import promising
 from lakebase_operator.resources.shipper import BUCKET_LABEL, bucket_of, shipper, shipper_name, stream_store
 
 LAST_WAL_MS_MAX = 60_000
@@ -38,7 +40,8 @@ def keep_stream(draft: Draft, log: Log) -> None:
     safekeepers = [grant for grant in stored.safekeepers if grant.disk]
     if not stored.bootstrap.log_created or not safekeepers:
         return
-    for manifest in keep_member(draft, shipper(draft.name, store, draft.identity, safekeepers, draft.site)):
+    wanted = promising(shipper(draft.name, store, draft.identity, safekeepers, draft.site), state.max_loss_ms)
+    for manifest in keep_member(draft, wanted):
         draft.ensure(manifest)
         if draft.differences is not None:
             draft.differences += (f"{name} needs a restart for the changed manifest",)
@@ -54,7 +57,7 @@ def _state(draft: Draft, log: Log, url: str) -> StreamStatus:
     if known is None or known.url != url:
         known = StreamStatus(url=url, shipper=name)
     is_resting = draft.stored.is_asleep and (not known.shipper or _may_rest(draft, log))
-    return known.but(shipper="" if is_resting else name)
+    return known.but(shipper="" if is_resting else name, max_loss_ms=promised_limit_ms(draft, known.max_loss_ms))
 
 
 def _may_rest(draft: Draft, log: Log) -> bool:

@@ -4,6 +4,7 @@ from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus, Condition
 from lakebase_operator.api.stream import HANDED_OVER, STREAMING, HandoverPhase, ShipperReport, sealed_text
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
+from lakebase_operator.plan.core.max_loss import obeyed_limit_ms, why_commits_wait
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.core.seal import SILENT_MS_MAX, shipper_report
@@ -42,11 +43,21 @@ def _streaming(draft: Draft, log: Log) -> list[Condition]:
     if stream_store(draft.spec) is None:
         return []
     known = next((it for it in stored.conditions if it.type == STREAMING), None)
-    reason, text = _judge(draft)
+    reason, text = _judge_with_limit(draft)
     # Errors of a store have times and request numbers. Each new message would cost a write of the status.
-    if known is not None and (not reason or known.reason == reason == "StreamFailing"):
+    if known is not None and (not reason or (known.reason == reason and reason in ("StreamFailing", "CommitsHeld"))):
         return [known]
     return [Condition.of(STREAMING, reason == _CURRENT, reason or "StreamStarting", text[:REASON_CHARACTERS])]
+
+
+def _judge_with_limit(draft: Draft) -> tuple[str, str]:
+    if why := why_commits_wait(draft):
+        return "CommitsHeld", why
+    (reason, text), report, limit_ms = _judge(draft), shipper_report(draft), obeyed_limit_ms(draft)
+    if reason == _CURRENT and report is not None and report.max_loss_ms != limit_ms:
+        promised = format_duration(report.max_loss_ms) if report.max_loss_ms else "no limit"
+        return "MaxLossPending", f"the stream still promises {promised} to a standby"
+    return reason, text
 
 
 def _judge(draft: Draft) -> tuple[str, str]:

@@ -14,7 +14,7 @@ from lakebase_operator.api.backup import DAY_MS, VerificationInterval
 from lakebase_operator.api.bootstrap import UUID_PATTERN, Standby
 from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
 from lakebase_operator.api.status import Refusal
-from lakebase_operator.api.stream import PLANNED, StandbyStatus, StreamReach
+from lakebase_operator.api.stream import PLANNED, SealedState, StandbyStatus, StreamReach
 from lakebase_operator.plan.branch.rebuild_status import find_identity
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
@@ -49,6 +49,7 @@ class _Stream(BaseModel, defer_build=True):
     has_gap: bool
     is_ended: bool
     sealed_by: str | None
+    max_loss_ms: int = 0
 
 
 def is_waiting(draft: Draft) -> bool:
@@ -70,7 +71,7 @@ def keep_waiting(draft: Draft) -> None:
         state = _follow_verification(draft, declared, state)
     if request := pending_request(draft, *RequestKind):
         # A request that has sealed the stream before its status was lost is done.
-        if state.seal and request.kind is RequestKind.PROMOTE:
+        if (state.seal or state.promotion == request.id) and request.kind is RequestKind.PROMOTE:
             draft.note(last_request=request.id)
         else:
             state = _take_up(draft, declared, state, request)
@@ -164,9 +165,13 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     asked = promoted_uuid(declared, draft.cluster.metadata.uid, observed.request.id) if observed.request else ""
     if not by or by not in (state.cluster, observed.identity_hint, asked):
         return state
+    if state.reach and state.reach.max_loss_ms and by != observed.identity_hint:
+        # The source may still write. Only the seal's job waits for that to end.
+        promotion = observed.request.id if observed.request and by == asked else by
+        return state.but(cluster=by, promotion=promotion, promotion_ms=observed.now_ms)
     complete_ms = state.reach.complete_ms if state.reach else 0
     seal = f"the stream has all commits before {format_time(complete_ms)}" if complete_ms else "the stream is sealed"
-    return _sealed(draft, state.but(cluster=by), seal)
+    return _sealed(draft, state.but(cluster=by, sealed=_sealed_state(job.message)), seal)
 
 
 def _reach(message: str) -> StreamReach:
@@ -181,13 +186,18 @@ def _reach(message: str) -> StreamReach:
     time = parse_moment(found.complete_at) if found.complete_at else None
     complete_ms = time.unix_ms if isinstance(time, Time) else 0
     return StreamReach(
-        complete_ms=complete_ms, has_gap=found.has_gap, is_ended=found.is_ended, sealed_by=found.sealed_by or ""
+        complete_ms=complete_ms,
+        has_gap=found.has_gap,
+        is_ended=found.is_ended,
+        sealed_by=found.sealed_by or "",
+        max_loss_ms=found.max_loss_ms,
     )
 
 
 def _follow_seal(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
     job = follow_job(draft, STANDBY_JOB, SealJob(declared, f"seal-{state.promotion}", state.cluster, state.is_planned))
     if job is not None and job.state is JobState.SUCCEEDED:
+        state = state.but(sealed=_sealed_state(job.message))
         return _sealed(draft, state, job.message.partition("; it is sealed")[0][:REASON_CHARACTERS] or "it is sealed")
     if job is None and draft.since_ms(state.promotion_ms) < JOB_MS_MAX:
         return state
@@ -196,6 +206,13 @@ def _follow_seal(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     draft.note(refusal=Refusal(request=state.promotion, problem=why))
     draft.event(REFUSED, f"promote: {why}", warning=True)
     return state.but(promotion="", is_look_due=True)
+
+
+def _sealed_state(message: str) -> SealedState | None:
+    """The backup and the object that a seal names in words, or a look in JSON."""
+    backup = re.search(r'(?:continues backup |"backup":)(\d+)', message)
+    last = re.search(r'(?:with object |"object":)(\d+)', message)
+    return SealedState(backup=int(backup[1]), last_object=int(last[1])) if backup and last else None
 
 
 def _sealed(draft: Draft, state: StandbyStatus, seal: str) -> StandbyStatus:
