@@ -1,4 +1,4 @@
-"""A new primary first fetches the blocks that the last one read most."""
+"""A new primary or replica first fetches the blocks that the primary read most."""
 
 from dataclasses import replace
 
@@ -7,6 +7,7 @@ import pytest
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, number
+from lakebase_testing.replicas import followed
 from lakebase_testing.waiting import hold, wait_for
 
 _PARAMETERS = {"autovacuum": "off", "shared_buffers": "8MB"}
@@ -68,9 +69,26 @@ def waits_for_hot_rows(writer: Writer) -> int:
         return writer.figure("block_waits_total") - before
 
 
+def assert_new_replica_is_warm(cluster: LocalCluster, primary: Writer) -> None:
+    """A replica has the hot blocks before any query, with the changes from before and after its start."""
+    with primary.connect() as connection:
+        connection.execute("update t set repeat = 'before the checkpoint' where ctid = '(20,1)'")
+        connection.execute("checkpoint")
+        connection.execute("update t set repeat = 'before the start' where ctid = '(40,1)'")
+        replica = cluster.start_replica(_PARAMETERS)
+        wait_for("the replica's hot blocks", lambda: "the primary's hot blocks are" in replica.process.log_text())
+        assert _HOT_BLOCKS <= local_blocks(replica) < 2 * _HOT_BLOCKS
+        connection.execute("update t set repeat = 'after the fetch' where ctid = '(60,1)'")
+    followed(primary, replica)
+    with replica.connect() as reader:
+        changed = reader.execute("select repeat from t where ctid < '(61,0)' and repeat !~ '^x' order by ctid")
+        assert changed.fetchall() == [("before the checkpoint",), ("before the start",), ("after the fetch",)]
+    assert replica.figure("hot_blocks_listed") == replica.figure("block_failures_total") == 0
+
+
 @pytest.mark.promise("A new primary first fetches the blocks that the last one read most")
 @pytest.mark.parametrize("change", ["promotion", pytest.param("cold start", marks=pytest.mark.soak)])
-def test_hot_rows_are_local_on_the_next_primary(change: str) -> None:
+def test_hot_rows_are_local_on_the_next_primary_and_a_new_replica(change: str) -> None:
     """The hot blocks stay in the shared buffers, so the disk sees one read of each. The rest of the table stays away."""
     with LocalCluster(members=1, page_service=PageServiceSettings(shards=2)) as cluster:
         cluster.expect_log("WARN", "ERROR.*fenced")
@@ -89,6 +107,7 @@ def test_hot_rows_are_local_on_the_next_primary(change: str) -> None:
 
         assert waits_for_hot_rows(new) < _HOT_BLOCKS / 10
         assert local_blocks(new) < 2 * _HOT_BLOCKS
+        assert_new_replica_is_warm(cluster, new)
 
 
 @pytest.mark.promise("A new primary first fetches the blocks that the last one read most")

@@ -37,7 +37,7 @@ def _stop_seconds(compute: Writer) -> float:
 
 def test_a_replica_ends_soon_although_its_replay_waits_for_a_page(shared: SharedCluster) -> None:
     """PostgreSQL's startup process waits for a page without limit, and a fast shutdown waits for it: that once took 65 s."""
-    with shared.turn(PageServiceSettings(shards=1, skip_replay="never")) as cluster:
+    with shared.turn(PageServiceSettings(shards=1, skip_replay="never", hot_blocks=False)) as cluster:
         cluster.expect_log("WARN")
         primary = shared.primary()
         with primary.connect() as connection:

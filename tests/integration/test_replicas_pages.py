@@ -67,6 +67,7 @@ def test_page_servers_keep_what_a_replica_may_still_ask_for() -> None:
         freeze_interval="1s",
         history_bytes="1MiB",
         lease_period=f"{_LEASE_SECONDS}s",
+        hot_blocks=False,
     )
     with LocalCluster(members=1, page_service=settings) as cluster:
         primary = cluster.start_writer(_QUIET)
@@ -116,7 +117,7 @@ def test_replay_is_fast_although_page_servers_lag_and_pages_are_not_local() -> N
     With `maintenance_io_concurrency` 0, PostgreSQL announces no blocks, and the replay waits for most of them. If the replica
     asked for pages exactly as of its replay position, no client could even connect.
     """
-    settings = PageServiceSettings(shards=2, stripe_blocks=64)
+    settings = PageServiceSettings(shards=2, stripe_blocks=64, hot_blocks=False)
     with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("WARN")
         primary = cluster.start_writer(_QUIET)

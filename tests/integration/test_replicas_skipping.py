@@ -19,7 +19,8 @@ from lakebase_testing.replicas import followed
 from lakebase_testing.shared_cluster import SharedCluster, amcheck_public
 from lakebase_testing.waiting import wait_for
 
-_SETTINGS = PageServiceSettings(shards=1)
+# With hot blocks, a replica would have the pages that these tests need it to lack.
+_SETTINGS = PageServiceSettings(shards=1, hot_blocks=False)
 _ALWAYS = replace(_SETTINGS, skip_replay="always")
 
 

@@ -38,7 +38,7 @@ class PageServiceSettings:
     drop_writes: Literal["when_slow", "always", "never"] = "never"
     skip_replay: Literal["when_behind", "always", "never"] = "when_behind"
     fill_timeout: str = "60s"
-    # Whether a new writer first fetches the blocks that the last one read most.
+    # Whether a new compute first fetches the blocks that the primary read most.
     hot_blocks: bool = True
     # The writer is slowed above these lags; the disks of safekeepers have room for four times the second one.
     ingest_lag_bytes: int = 256 << 20

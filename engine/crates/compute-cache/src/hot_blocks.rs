@@ -1,4 +1,4 @@
-//! The list of the blocks that a primary reads most, which the next primary fetches first: `docs/formats/hot-blocks.md`.
+//! The list of the blocks that a primary reads most, which new computes fetch first: `docs/formats/hot-blocks.md`.
 //!
 //! A block's *heat* is the sum of its usage counts in samples of PostgreSQL's shared buffers. Scans of large tables pass through
 //! a few buffers only, so they add little. Pure; `cache/hot_fetch.rs` fetches the blocks.

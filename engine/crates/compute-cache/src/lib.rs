@@ -9,7 +9,7 @@
 //!
 //! Read in this order: `pages.rs` (the commands that the agent sends), `cold_start.rs` (a PGDATA of sparse files),
 //! `cache/mod.rs`, `cache/fills.rs`, `cache/eviction.rs`, `backpressure.rs`. `advisory.rs` and `free_space.rs` find changed files
-//! outside WAL. `hot_blocks.rs` lists what the next primary fetches first.
+//! outside WAL. `hot_blocks.rs` lists what new computes fetch first.
 
 mod advisory;
 mod backpressure;

@@ -35,8 +35,9 @@ use wire::page::{NEWEST, ReaderRole};
 
 use crate::{
     advisory::ChangedFile,
-    cache::{Cache, CacheSetup, fetch_hot_blocks},
+    cache::{Cache, CacheSetup, fetch_hot_blocks, fetch_hot_blocks_on_replica},
     free_space::ChangedMap,
+    hot_blocks::{HOT_BLOCKS_FILE, HotBlocks},
     replica_base::{BASE_BACKUP_LIMIT, ReplicaBase, ReplicaBaseError, replica_base},
 };
 
@@ -105,6 +106,8 @@ pub enum PagesCommand {
     Serve(Box<CacheSetup>),
     /// Fetches these blocks into the cache in the background, the first ones first.
     FetchHotBlocks(Vec<BlockName>),
+    /// Fetches the blocks of the primary's newest list into a replica's cache in the background.
+    WarmReplica,
     /// PostgreSQL has ended: stops serving blocks.
     StopServing,
     /// Checks whether page servers have WAL beyond the end of the log.
@@ -323,6 +326,11 @@ async fn run(mut commands: mpsc::Receiver<PagesCommand>, metadata_connections: A
                     driver::spawn(fetch_hot_blocks(cache.clone(), blocks));
                 }
             }
+            PagesCommand::WarmReplica => {
+                if let (Some(client), Some(cache)) = (&client, &cache) {
+                    driver::spawn(warm_replica(client.clone(), cache.clone()));
+                }
+            }
             PagesCommand::StopServing => end(&mut cache),
             PagesCommand::CheckEnd { at, reply } => {
                 // Without a page client the page servers' positions are unknown, so the check passes.
@@ -429,6 +437,19 @@ async fn files_outside_wal(client: &PageClient) -> Result<Vec<SmallFile>, String
     let answer = client.metadata_without_slrus(NEWEST, now().after(FILES_LIMIT)).await;
     let metadata = answer.map_err(|error| error.to_string())?;
     backup::files_outside_wal(metadata.values).map_err(|error| error.to_string())
+}
+
+/// Asks for the newest list. The one in a replica's PGDATA is as old as the last checkpoint, and a primary that is only read makes
+/// no checkpoints.
+async fn warm_replica(client: Rc<PageClient>, cache: Rc<Cache>) {
+    let list = match files_outside_wal(&client).await {
+        Ok(files) => files.into_iter().find(|file| file.path == HOT_BLOCKS_FILE),
+        Err(error) => return tracing::info!(%error, "the replica starts without the primary's hot blocks"),
+    };
+    if let Some(list) = list {
+        let listed = HotBlocks::default().inherit(&list.contents);
+        fetch_hot_blocks_on_replica(cache, listed, client.most_ingested()).await;
+    }
 }
 
 async fn slots(client: &PageClient, at: Lsn) -> Result<Slots, String> {

@@ -44,7 +44,7 @@ pub struct PageServiceConfig {
     /// When a replica leaves the changes of pages that it does not have to the page servers.
     #[serde(default)]
     pub skip_replay: SkipReplay,
-    /// Whether a primary lists the blocks that it reads most, and begins by fetching those of the last primary. Switch it off to
+    /// Whether a primary lists the blocks that it reads most, and a new primary or replica fetches them. Switch it off to
     /// measure a cold cache.
     #[serde(default = "default_hot_blocks")]
     pub hot_blocks: bool,

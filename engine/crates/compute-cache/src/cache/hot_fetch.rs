@@ -1,10 +1,12 @@
-//! Fetches the blocks that the last primary read most, a piece at a time between the reads of PostgreSQL.
+//! Fetches the blocks that a primary has read most, a piece at a time between the reads of PostgreSQL.
 //!
-//! They are ordinary prefetches: a block that is local, or no longer exists, is passed over.
+//! They are ordinary prefetches: a block that is local, or no longer exists, is passed over. On a replica they are filled
+//! as of its own position, like any block (`fills.rs`).
 
 use std::{collections::HashMap, rc::Rc, time::Duration};
 
 use compute_postgres::Futex;
+use pgtypes::Lsn;
 use vfs_abi::{
     blocks::{FILE_BLOCKS_MAX, FileKey, FileRef, Kind, Purpose},
     buffer_sample::BlockName,
@@ -28,20 +30,44 @@ const YIELD_LIMIT: Duration = Duration::from_millis(2);
 const ROOM_LIMIT: Duration = Duration::from_secs(2);
 /// How often a piece is checked if no fill ends: a prefetch may be dropped.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A replica has caught up if it has less WAL than this to replay: from there on it skips no records (`vfs/src/skipped_replay.rs`).
+const CAUGHT_UP_BYTES: u64 = 1 << 20;
+/// How long a replica waits until it has caught up. After that it fetches anyway: a replica that lags has clients, too.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
+
+/// Fetches the last primary's hot blocks for a new primary.
+pub async fn fetch_hot_blocks(cache: Rc<Cache>, listed: Vec<BlockName>) {
+    fetch(&cache, listed, "the last primary's", || false).await;
+}
+
+/// Fetches the primary's hot blocks for a replica, once it has replayed up to about `end`. Earlier, replay would have to apply the
+/// changes of these blocks instead of skipping them, and the newest tables would not exist yet. Ends at a promotion, which fetches
+/// the newest list.
+pub async fn fetch_hot_blocks_on_replica(cache: Rc<Cache>, listed: Vec<BlockName>, end: Lsn) {
+    let began = driver::now();
+    let is_behind = || end.0.saturating_sub(cache.setup.blocks.map().commit_lsn()) > CAUGHT_UP_BYTES;
+    while is_behind() && driver::now().since(began) < CATCH_UP_LIMIT {
+        if cache.sleep_or_end(CHECK_INTERVAL).await {
+            return;
+        }
+    }
+    fetch(&cache, listed, "the primary's", || cache.setup.area.is_writer()).await;
+}
 
 /// Fetches the `listed` blocks, which begin with the hottest, into at most three quarters of the cache. Ends at the first failed
-/// fill.
-pub async fn fetch_hot_blocks(cache: Rc<Cache>, listed: Vec<BlockName>) {
+/// fill, or when `is_over`. `whose` names the list in the log.
+async fn fetch(cache: &Cache, listed: Vec<BlockName>, whose: &str, is_over: impl Fn() -> bool) {
     if cache.setup.limits.evict == Evict::Always {
         return;
     }
-    let blocks = order_of_fetching(listed, (eviction::capacity_blocks(&cache) / 4 * 3) as usize);
+    let blocks = order_of_fetching(listed, (eviction::capacity_blocks(cache) / 4 * 3) as usize);
     let (began, map) = (driver::now(), cache.setup.blocks.map());
     let failures = map.counters().failures;
-    let files = files_of(&cache, &blocks);
+    let files = files_of(cache, &blocks);
     let mut fetched = 0;
-    cache.fetches_hot_blocks.set(true);
     for piece in blocks.chunks(PIECE_BLOCKS) {
+        // Set for each piece: after a promotion, the replica's fetch may end and clear it while the primary's runs.
+        cache.fetches_hot_blocks.set(true);
         let place = |name: &BlockName| Some((files[&file_key(name)]?, name.block % FILE_BLOCKS_MAX));
         let mut absent: Vec<_> = piece.iter().filter_map(place).collect();
         absent.retain(|(file, block)| map.kind_of(*file, *block) == Kind::Absent);
@@ -49,19 +75,19 @@ pub async fn fetch_hot_blocks(cache: Rc<Cache>, listed: Vec<BlockName>) {
         if absent.is_empty() {
             continue;
         }
-        let has_room = || (!eviction::is_over_limit(&cache) || cache.ended.get()).then_some(());
+        let has_room = || (!eviction::is_over_limit(cache) || cache.ended.get()).then_some(());
         driver::timeout(ROOM_LIMIT, cache.evicted.until(has_room)).await;
         let is_quiet = || cache.queues.borrow().are_empty().then_some(());
         driver::timeout(YIELD_LIMIT, cache.filled.until(is_quiet)).await;
-        if cache.ended.get() || map.counters().failures != failures {
+        if cache.ended.get() || is_over() || map.counters().failures != failures {
             break;
         }
         fetched += absent.len();
-        fetch_piece(&cache, absent).await;
+        fetch_piece(cache, absent).await;
     }
     cache.fetches_hot_blocks.set(false);
     let total_ms = driver::now().since(began).as_millis();
-    tracing::info!(wanted = blocks.len(), fetched, total_ms, "the last primary's hot blocks are fetched");
+    tracing::info!(wanted = blocks.len(), fetched, total_ms, "{whose} hot blocks are fetched");
 }
 
 /// At most `room` blocks: the catalogs, the hottest blocks, and then the rest in runs, since neighbours share a request, a block of

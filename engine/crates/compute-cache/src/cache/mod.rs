@@ -40,7 +40,10 @@ use self::{
     files::OpenFiles, fills::Fill, outage::Outages, queues::Queues, read_ahead::ReadAhead, read_around::ReadAround,
     scratch::Scratch, working_set::WorkingSet,
 };
-pub use self::{hot_fetch::fetch_hot_blocks, lease::LEASE_SECONDS};
+pub use self::{
+    hot_fetch::{fetch_hot_blocks, fetch_hot_blocks_on_replica},
+    lease::LEASE_SECONDS,
+};
 use crate::{
     backpressure::Lag,
     ingest_watch::IngestWatch,

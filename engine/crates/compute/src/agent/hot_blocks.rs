@@ -1,4 +1,5 @@
 //! Carries the list of hot blocks from one primary to the next: has the last one's blocks fetched, and uploads this one's.
+//! A replica only fetches.
 //!
 //! The list is a hint, so trouble with it is no warning.
 
@@ -59,8 +60,7 @@ impl Agent {
     /// Has the inherited blocks fetched, counts the next sample, and uploads the list when it is due.
     pub(super) fn follow_hot_blocks(&mut self, uploader: &mut HotBlockUploader) {
         let now = Instant::now();
-        let is_on = matches!(&self.settings.source, Source::PageService(service) if service.hot_blocks);
-        if !is_on || now < uploader.next_sample {
+        if !self.uses_hot_blocks() || now < uploader.next_sample {
             return;
         }
         uploader.next_sample = now + SAMPLE_INTERVAL;
@@ -89,6 +89,14 @@ impl Agent {
         }
     }
 
+    /// Has the primary's hot blocks fetched for a replica that has begun to take connections.
+    pub(super) fn warm_replica(&mut self) {
+        if self.uses_hot_blocks() {
+            // If the pages thread has ended, the next command that matters reports it.
+            let _thread_gone = self.send_to_pages(PagesCommand::WarmReplica);
+        }
+    }
+
     /// After a clean stop: uploads the last list.
     pub(super) fn finish_hot_blocks(&mut self, uploader: &mut HotBlockUploader) {
         if uploader.has_samples {
@@ -97,6 +105,10 @@ impl Agent {
         if let Some((_, answer)) = uploader.in_flight.take() {
             let _next_primary_has_an_older_list = self.wait_for_upload(&answer, Some(Instant::now() + STOP_LIMIT));
         }
+    }
+
+    fn uses_hot_blocks(&self) -> bool {
+        matches!(&self.settings.source, Source::PageService(service) if service.hot_blocks)
     }
 
     fn upload_hot_blocks(&mut self, uploader: &mut HotBlockUploader) {

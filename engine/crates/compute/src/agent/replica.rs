@@ -409,6 +409,7 @@ impl Agent {
                     if !stopping && !granted && reason.is_none() {
                         self.status.fields().last_error = None;
                         self.status.set_state(State::Running);
+                        self.warm_replica();
                     }
                 }
                 continue;
