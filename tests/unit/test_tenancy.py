@@ -201,3 +201,19 @@ def test_only_a_database_whose_lakebase_is_missing_is_told_so(store: ApiInMemory
 
     found = [reason(store, *key) for key in (("shop", "early"), ("shop", "typo"), ("a", "far"))]
     assert found == ["", "NoLakebase", "NotAllowed"]
+
+
+def test_databases_of_one_name_in_several_namespaces_stay_apart(store: ApiInMemory, tmp_path: Path) -> None:
+    """Regression: the cache kept one for each name, so a namespace that was not even allowed ended another's login."""
+
+    async def whole() -> None:
+        declare(store, "a", "orders")
+        async with scene(store.answer, tmp_path) as found:
+            await found.until(lambda: reason(store, "a", "orders") == "Applied")
+
+            declare(store, "b", "orders")
+            await found.until(lambda: reason(store, "b", "orders") == "NotAllowed")
+
+            assert list(found.tenancy.passwords) == ["Database a/orders"]
+
+    asyncio.run(whole())

@@ -61,7 +61,8 @@ class Objects:
         self._listener = listener
         self._cache: dict[Key, Object] = {}
         # An index by kind, namespace and lakebase, because every round asks for its own lakebase's objects.
-        self._by_lakebase: dict[Key, dict[str, Object]] = {}
+        # Within it, a name alone would not do: the Databases of one lakebase are in several namespaces.
+        self._by_lakebase: dict[Key, dict[Key, Object]] = {}
         # Objects in which another client has changed fields that the operator applied.
         self._altered: set[Key] = set()
         # When the operator last wrote each object, by the monotonic clock.
@@ -149,7 +150,7 @@ class Objects:
         kept = {"metadata": {name: value for name, value in metadata(found).items() if name != "managedFields"}}
         self._forget(key)
         stored = self._cache[key] = {"kind": key[0], **kept} if key[0] in METADATA_KINDS else {**found, **kept}
-        self._by_lakebase.setdefault(_owner(stored), {})[key[2]] = stored
+        self._by_lakebase.setdefault(_owner(stored), {})[key] = stored
         if key[0] not in _UNHASHED and not is_as_applied(found):
             self._altered.add(key)
         self._listener(stored, False)
@@ -169,7 +170,7 @@ class Objects:
         if known is not None:
             # Use the cached object's label, which may differ from the current one.
             siblings = self._by_lakebase[_owner(known)]
-            del siblings[key[2]]
+            del siblings[key]
             if not siblings:
                 del self._by_lakebase[_owner(known)]
 
