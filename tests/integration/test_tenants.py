@@ -171,3 +171,13 @@ def test_a_creation_that_was_interrupted_is_completed(server: StockServer) -> No
 
     connect(server, tenant("h", "half")).close()
     assert administer(server, "SELECT has_database_privilege('public', 'half', 'CONNECT, TEMP')") == [(False,)]
+
+
+def test_a_verifier_is_refused_as_a_password(server: StockServer) -> None:
+    """The `uri` would not log in, and PostgreSQL would compute all its iterations while the other entries wait."""
+    who, key = tenant("i", "hashed"), "A" * 43 + "="
+    passwords = {label(who): f"SCRAM-SHA-256$4096:AAAA${key}:{key}"}
+
+    reply = asyncio.run(declare_entries(server.dsn(), [who], RolePasswords(server.data).read, passwords))
+
+    assert "write the password itself" in reply.problems[label(who)]

@@ -36,6 +36,9 @@ def ensure_tenant(tenant: Tenant, password: str | None, connection: Connection) 
     """Creates the owner and the database, or finds those of the same resource, and lets the owner log in."""
     if password is None:
         raise psycopg.Error("it was deleted or refused before it was applied")
+    if password.startswith("SCRAM-SHA-256$"):
+        # PostgreSQL would compute as many iterations as the tenant wrote, while all other entries wait.
+        raise psycopg.Error("its password is a SCRAM verifier, with which no client logs in: write the password itself")
     name = Identifier(tenant.name)
     holders, database = holders_of_roles(connection), connection.execute(_DATABASE, [tenant.name]).fetchone()
     if holders.get(tenant.name) != tenant.holder:
