@@ -286,6 +286,25 @@ def test_children_of_different_parents_keep_to_the_limit(monkeypatch: pytest.Mon
     assert [branch.status.phase for branch in world.branches.values()] == [*["Ready"] * 4, "Refused"]
 
 
+@pytest.mark.parametrize("count", [3, 5])
+def test_safekeeper_that_lost_only_the_log_of_a_branch_joins_it_again(count: int) -> None:
+    """Regression: a restore had given the safekeeper a new main log, so the lakebase did not replace it. The branch asked it for
+    ever to create the lost log, which a member must refuse, and lived on with one copy less.
+    """
+    world = serving(safekeepers={"count": count})
+    branch = world.declare_branch("a")
+    world.converge()
+    assert branch.status.identity is not None
+    log = world.safekeepers["demo-sk-2"].acceptor(branch.status.identity.branch)
+    log.has_log, log.entries, log.configuration = False, [], None
+
+    until(world, lambda: bool(log.entries))
+    world.converge()
+
+    assert {it.name for it in branch.status.safekeepers} == {f"demo-sk-{number}" for number in range(count)}
+    assert not branch.status.holds("Degraded")
+
+
 def test_a_new_log_does_not_wait_for_a_safekeeper_whose_disk_is_broken() -> None:
     """Regression: the safekeeper answered, so the branch waited for it for ever, and kept it from being removed."""
     world = serving()

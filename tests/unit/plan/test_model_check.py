@@ -154,7 +154,7 @@ def test_no_walk_with_branches_and_restores_breaks_a_rule() -> None:
 @pytest.mark.long
 def test_sizes_follow_the_load_beside_everything_else() -> None:
     """Loads and full nodes come and go among all operations and faults. Each walk ends with one size on all computes."""
-    overlaps = {overlap for world in walks(SIZES, WALKS // 5) for overlap in world.overlaps if "resize" in overlap}
+    overlaps = {overlap for world in walks(SIZES, WALKS // 4) for overlap in world.overlaps if "resize" in overlap}
     if WALKS >= 100:
         assert {"restore", "branch", "backup", "failover"} <= {name for overlap in overlaps for name in overlap}
 

@@ -120,17 +120,22 @@ def ordinal_of(name: str) -> int:
 
 
 def _follow_lender(draft: Draft, log: Log, present: Configuration) -> None:
-    """Grants a joint configuration one member closer to the lakebase's, and gives the log to members that never had it."""
+    """Grants a joint configuration one member closer to the lakebase's, and gives the log to members that never had it.
+
+    A member that has lost only this log stays with the lakebase. It leaves this log, and then joins it again.
+    """
     stored, lent = draft.stored, lent_safekeepers(draft)
     for grant in lent:
         report = draft.safekeeper(grant.name)
         if _is_in(present.members, grant) and report is not None and _has_lost_log(draft, report):
             # The safekeeper was away when the log was created. One that had the log and lost it refuses this step.
             _create_joining(draft, log, grant, present)
-    if not lent or has_lenders_members(stored, draft.lender):
+    refusals = (step for step, outcome in draft.outcomes(CreateLog) if outcome.word == "lost")
+    lost = {step.disk for step in refusals if (step.identity, step.configuration) == (stored.identity, present)}
+    if not lent or (has_lenders_members(stored, draft.lender) and not lost):
         return
     joining = [grant for grant in lent if not _is_in(present.members, grant)][:1]
-    disks = {grant.disk for grant in lent}
+    disks = {grant.disk for grant in lent} - lost
     # A silent member leaves first: the others may be no quorum without one that answers.
     former = [grant for grant in stored.safekeepers if grant.disk not in disks]
     leaving = sorted(former, key=lambda grant: grant.disk in log.acceptors)[:1]
