@@ -164,10 +164,11 @@ def test_paused_lakebase_and_one_machine_resize_nothing() -> None:
 
 
 @pytest.mark.promise("A full node never restarts a compute")
-def test_full_nodes_are_reported_and_restart_nothing() -> None:
-    """A declared resize would restart the compute after 30 s: here that would be at the peak."""
+@pytest.mark.parametrize("full", [{"demo-0"}, {"demo-0", "demo-1"}])
+def test_full_nodes_are_reported_and_restart_nothing(full: set[str]) -> None:
+    """A restart, or a switchover to a replica that has room, would disconnect clients at the peak."""
     world = scaled()
-    world.sizes.full, before = set(world.agents), lives(world)
+    world.sizes.full, before = set(full), lives(world)
 
     grow(world)
     world.rounds(2, ticks=20 * 170)
@@ -178,22 +179,6 @@ def test_full_nodes_are_reported_and_restart_nothing() -> None:
     world.sizes.full.clear()
     world.rounds(2)
     assert (world.status.holds("ComputesSized"), set(granted(world).values())) == (True, {LARGE})
-
-
-@pytest.mark.parametrize("still_needs", [True, False])
-def test_primary_leaves_a_full_node_after_five_minutes_if_it_needs_the_room(still_needs: bool) -> None:
-    """The size stays for `shrinkAfter`, but a switchover disconnects clients, which a load that is over is not worth."""
-    world = scaled(autoscale={**AUTOSCALE, "shrinkAfter": "1h"})
-    world.sizes.full = {"demo-0"}
-    grow(world)
-    world.sizes.used = BUSY if still_needs else Size()
-    world.rounds(15, ticks=20 * 19)
-    assert world.status.primary == "demo-0"
-
-    world.rounds(20, ticks=30)
-
-    assert world.status.primary == ("demo-1" if still_needs else "demo-0")
-    assert [event.reason for event in world.events].count("PrimaryLacksRoom") == still_needs
 
 
 def test_refused_size_is_reported_and_not_repeated() -> None:

@@ -102,20 +102,11 @@ class Request(OperatorModel):
     """Unix time in milliseconds."""
 
 
-class Shortage(OperatorModel):
-    """The primary's node has no room for the size."""
-
-    term: int
-    since_ms: int
-    """Unix time in milliseconds."""
-
-
 class ComputeSize(OperatorModel):
     """The size that the load calls for. All computes get it, so that the target of a failover has room."""
 
     cpu: Request | None = None
     memory: Request | None = None
-    shortage: Shortage | None = None
 
 
 def millicores(processors: str) -> int:

@@ -11,7 +11,7 @@ The planner relies on these rules, which each platform has to keep (`docs/intern
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
   time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire,
-  when backups, verifications and failed roles are due, and the time limits of a pause, falling asleep, a full node and
+  when backups, verifications and failed roles are due, and the time limits of a pause, falling asleep and
   moves of safekeepers, and whether the maintenance window is open.
 """
 

@@ -55,7 +55,7 @@ from lakebase_operator.plan.operations.reshard.status import RESHARD
 from lakebase_operator.plan.operations.restore.kept_states import keep_states
 from lakebase_operator.plan.operations.restore.phases import drive_restore, drop_outdated_restore, has_name_conflict
 from lakebase_operator.plan.operations.restore.status import RESTORE
-from lakebase_operator.plan.operations.sizes.resizes import follow_load, leave_full_node
+from lakebase_operator.plan.operations.sizes.resizes import follow_load
 from lakebase_operator.plan.operations.sizes.status import SIZES
 from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
@@ -144,7 +144,6 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield keep_fenced, Kind.WITH_STATUS, Work.USE_LOG
     yield drive_failover, Kind.ANY, Work.CONTINUE_FAILOVER
     yield decide_writer, Kind.ANY, Work.BEGIN_FAILOVER
-    yield leave_full_node, Kind.WITH_STATUS, Work.BEGIN_FAILOVER
     yield judge_disks, Kind.MAIN, Work.USE_LOG
     yield reconcile_shards, Kind.ANY, Work.USE_LOG
     yield reconcile_membership, Kind.ANY, Work.USE_LOG

@@ -274,7 +274,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     # ComputesSized
     "NodeFull": Explanation(
         "A compute cannot reserve the CPU or memory that the load calls for. It keeps running, but may be slow or be evicted.",
-        "Make room on its node, or use larger nodes.",
+        "Make room on its node, switch over to a replica that has room, or use larger nodes.",
     ),
     "ResizeRefused": Explanation(
         "Kubernetes refuses to resize a compute, which keeps running with the size that it has.",

@@ -72,7 +72,7 @@ def choose(limits: ComputeAutoscale, known: ComputeSize, load: Load, now_ms: int
         scale = _Scale(limits.memory.min, limits.memory.max, 1 << 20, parse_size, format_size)
         demands = [_Demand(it.size.memory, why=it.why_memory) for it in needs]
         memory = follow(scale, known.memory, found.memory, demands, None if peak is None else peak.memory)
-    return ComputeSize(cpu=cpu, memory=memory, shortage=known.shortage)
+    return ComputeSize(cpu=cpu, memory=memory)
 
 
 def size_of(chosen: ComputeSize | None) -> Size:
