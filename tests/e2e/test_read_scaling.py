@@ -78,9 +78,10 @@ def test_autoscaler_adds_and_removes_a_replica(lakebase: Lakebase) -> None:
         fill = ["pgbench", "--host=demo-rw", "--initialize", "--init-steps=dtGvp", "--quiet", f"--scale={factor}"]
         namespace.kubectl("exec", "tellers", "--", *fill, seconds=120 + MEGABYTES)
     # A new replica replays from the last checkpoint, and the load of the tables is not what is measured.
-    end = sql(lakebase, "CHECKPOINT; SELECT pg_current_wal_lsn()")
+    end = sql(lakebase, "CHECKPOINT; SELECT pg_current_wal_flush_lsn()").strip()
     [first], poolers = lakebase.replicas(), lakebase.pods("pooler")
-    wait_for("the tables", lambda: sql(lakebase, f"SELECT pg_last_wal_replay_lsn() >= '{end}'", first) == "t", 300)
+    has_replayed = f"SELECT pg_last_wal_replay_lsn() >= '{end}'"
+    wait_for("the tables", lambda: sql(lakebase, has_replayed, first).strip() == "t", 300)
     client(f"printf '{PEAK}' > /tmp/peak.sql")
 
     def scale() -> dict[str, Document]:
@@ -108,7 +109,7 @@ def test_autoscaler_adds_and_removes_a_replica(lakebase: Lakebase) -> None:
     wait_for("the autoscaler asks for two replicas", lambda: scale()["spec"]["replicas"] == 2, 120, described)
     asked_at = time.monotonic()
     [second] = wait_for("a new pod", lambda: set(lakebase.replicas()) - {first}, 60)
-    wait_for(f"{second} takes reads", lambda: sql(lakebase, SCANS, second) not in ("", "0"), 120)
+    wait_for(f"{second} takes reads", lambda: sql(lakebase, SCANS, second).strip() not in ("", "0"), 120)
     print(
         f"{second} took reads {time.monotonic() - asked_at:.0f} s after the autoscaler's step, at {MEGABYTES} MB (goal: 15 s)"
     )
