@@ -89,3 +89,28 @@ def test_replica_that_is_promoted_stops_draining() -> None:
 
     assert world.status.primary == "demo-2"
     assert [grant.drains_since_ms for grant in world.status.computes] == [None, None]
+
+
+def test_rollout_does_not_restart_a_replica_that_drains() -> None:
+    """Regression: a setting that changed together with `replicas` cut off its sessions."""
+    world = draining()
+    instance, began = world.agents["demo-2"].instance, world.now
+
+    world.declare(postgres={"parameters": {"shared_buffers": "40MB"}})
+    world.until("two thirds of the limit are over", lambda: world.now > began + DRAIN_MS_MAX * 2 // 3, ticks=5)
+
+    assert (world.agents["demo-2"].instance, world.status.primary) == (instance, "demo-0")
+    world.converge()
+    assert (set(world.agents), world.status.not_in_force) == ({"demo-0", "demo-1"}, ())
+
+
+def test_local_proxy_keeps_draining_sessions_through_a_switchover() -> None:
+    """Regression: it reset them, although their replica took no part."""
+    world = draining(has_local_proxy=True)
+    world.request = Request("r", RequestKind.SWITCHOVER, "demo-1")
+
+    def has_switched() -> bool:
+        assert world.host.endpoints.draining == ("demo-2",)
+        return world.status.primary == "demo-1" and world.status.failover is None
+
+    world.until("demo-1 is the primary", has_switched)

@@ -26,14 +26,17 @@ def keep_endpoints(draft: Draft, _log: Log) -> None:
     if upgrade is not None and not upgrade.end_of_log and upgrade.old_primary in draft.observed.members:
         # The consumers of logical slots keep their connections, to get the last changes from the primary that stops.
         return
-    served = "" if primary and has_ended(draft, primary) else primary
-    wanted = endpoints_for(draft, served, read_only_members(draft, served))
-    if draft.site.local_proxy and draft.stored.draining:
-        wanted = replace(wanted, draining=draft.stored.draining)
+    wanted = open_endpoints(draft, "" if primary and has_ended(draft, primary) else primary)
     if not draft.has_clients or is_closed_for_sleep(draft):
         wanted = endpoints_for(draft)
     if (primary or draft.stored.is_fenced) and draft.observed.endpoints != wanted:
         draft.do(PointEndpoints(wanted))
+
+
+def open_endpoints(draft: Draft, primary: str) -> Endpoints:
+    """The endpoints that lead to this primary and to the replicas that serve. Those that drain keep their connections."""
+    wanted = endpoints_for(draft, primary, _read_only_members(draft, primary))
+    return replace(wanted, draining=draft.stored.draining) if draft.site.local_proxy else wanted
 
 
 def endpoints_for(draft: Draft, read_write: str = "", read_only: tuple[str, ...] = ()) -> Endpoints:
@@ -103,7 +106,7 @@ def why_no_primary(draft: Draft) -> str:
     return next((f"the lakebase's status reports {reason}" for reason in degraded), "")
 
 
-def read_only_members(draft: Draft, primary: str) -> tuple[str, ...]:
+def _read_only_members(draft: Draft, primary: str) -> tuple[str, ...]:
     """The replicas that serve reads, or the primary if there is none.
 
     A briefly silent replica stays in the list, because leaving it resets the replica's connections.

@@ -361,6 +361,10 @@ def _obstacle(draft: Draft, log: Log, first: Manifest, outdated: list[Manifest])
     if first.role is Role.COMPUTE:
         if (why := open_check(draft)) and has_postgres_to_lose(draft, first.name):
             return why
+        draining = draft.stored.draining
+        if draining and first.name in (*draining, draft.stored.primary) and has_primary(draft):
+            # Its restart would cut off the sessions, and a switchover could promote it with the former settings.
+            return f"the removal of {draining[0]}"
         # A restarted replica begins at the last checkpoint. Until one has caught up, another restart could leave clients without
         # a replica to read from, or without a compute that can take over writes.
         waiting = {manifest.name for manifest in outdated}

@@ -4,6 +4,8 @@ Each round repeats the phase's steps until the observation shows their effect. S
 one stopped, and two operators at once only duplicate harmless steps.
 """
 
+from dataclasses import replace
+
 from lakebase_operator.api.quantities import NO_LSN, format_lsn, parse_lsn
 from lakebase_operator.api.status import (
     FailoverCause,
@@ -14,7 +16,7 @@ from lakebase_operator.api.status import (
     FenceAnswer,
     Topic,
 )
-from lakebase_operator.plan.branch.endpoints import endpoints_for, read_only_members
+from lakebase_operator.plan.branch.endpoints import endpoints_for, open_endpoints
 from lakebase_operator.plan.core.computes import (
     cannot_start,
     has_ended,
@@ -26,7 +28,7 @@ from lakebase_operator.plan.core.computes import (
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members, is_majority
 from lakebase_operator.plan.core.requests import displace_request, pending_request
-from lakebase_operator.plan.model import Endpoints, Fence, FenceReply, PointEndpoints, RequestKind
+from lakebase_operator.plan.model import Fence, FenceReply, PointEndpoints, RequestKind
 from lakebase_operator.plan.operations.failover.detection import agree, signals_of
 from lakebase_operator.plan.operations.failover.retarget import retarget
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
@@ -185,7 +187,7 @@ def _promote(draft: Draft, failover: FailoverState) -> None:
     if is_primary(report, failover.term):
         _next_phase(draft, failover, FailoverPhase.SWITCH, is_grant=False)
         if draft.has_clients:
-            draft.do(PointEndpoints(Endpoints(failover.target, read_only_members(draft, failover.target))))
+            draft.do(PointEndpoints(open_endpoints(draft, failover.target)))
         return
     _close_read_write(draft, failover)
     if report is None:
@@ -222,7 +224,7 @@ def _with_last_commit(draft: Draft, failover: FailoverState) -> FailoverState:
 def _switch(draft: Draft, failover: FailoverState) -> None:
     """Points the endpoints at the target, then records the change as finished."""
     if draft.has_clients and draft.observed.endpoints.read_write != failover.target:
-        draft.do(PointEndpoints(Endpoints(failover.target, read_only_members(draft, failover.target))))
+        draft.do(PointEndpoints(open_endpoints(draft, failover.target)))
         return
     milliseconds = _with_phase(draft, failover)
     milliseconds["detect"] = failover.detect_ms
@@ -264,9 +266,10 @@ def _close_read_write(draft: Draft, failover: FailoverState) -> None:
     data.
     """
     present = draft.observed.endpoints
-    if present != endpoints_for(draft, "", present.read_only):
+    closed = replace(endpoints_for(draft, "", present.read_only), draining=present.draining)
+    if present != closed:
         left = tuple(name for name in present.read_only if name not in failover.predecessors)
-        draft.do(PointEndpoints(endpoints_for(draft, "", left)))
+        draft.do(PointEndpoints(replace(closed, read_only=left)))
 
 
 def _next_phase(
