@@ -205,15 +205,12 @@ def test_only_a_database_whose_lakebase_is_missing_is_told_so(store: ApiInMemory
 
 def test_databases_of_one_name_in_several_namespaces_stay_apart(store: ApiInMemory, tmp_path: Path) -> None:
     """Regression: the cache kept one for each name, so a namespace that was not even allowed ended another's login."""
+    declare(store, "a", "orders")
+    declare(store, "b", "orders")
 
     async def whole() -> None:
-        declare(store, "a", "orders")
         async with scene(store.answer, tmp_path) as found:
-            await found.until(lambda: reason(store, "a", "orders") == "Applied")
-
-            declare(store, "b", "orders")
-            await found.until(lambda: reason(store, "b", "orders") == "NotAllowed")
-
+            await found.until(lambda: [reason(store, it, "orders") for it in "ab"] == ["Applied", "NotAllowed"])
             assert list(found.tenancy.passwords) == ["Database a/orders"]
 
     asyncio.run(whole())
