@@ -388,7 +388,7 @@ def test_overridden_setting_is_refused_in_a_new_manifest_and_when_it_is_added(na
 
     with pytest.raises(CommandFailed, match="ssl_cert_file is set by Lakebase"):
         apply("overriding", "{ssl_cert_file: /mine.crt}")
-    apply("overriding", "{ssl: 'on'}")
+    apply("overriding", "{ssl: 'ON', recovery_min_apply_delay: 0ms, wal_log_hints: 'off'}")
     apply("overriding", "{ssl: 'off', work_mem: 5MB}")
-    with pytest.raises(CommandFailed, match="wal_log_hints is set by Lakebase"):
-        apply("overriding", "{ssl: 'off', wal_log_hints: 'off'}")
+    with pytest.raises(CommandFailed, match="sync_replication_slots is set by Lakebase"):
+        apply("overriding", "{ssl: 'off', sync_replication_slots: 'on'}")

@@ -196,9 +196,8 @@ def test_the_list_of_overridden_settings_is_what_a_replica_overrides(lakebase: L
     status = lakebase.declare(postgres={"parameters": {**parameters, "work_mem": "5MB"}})
 
     assert (status.phase, lakebase.condition("SettingsApplied")) == ("Ready", "False/SettingsOverridden")
-    # Only a database without checksums has `wal_log_hints` forced.
     listed = {*BY_TLS, *BY_AGENT, *ON_REPLICAS}
-    assert {name for (name,) in forced} - REFUSED - EMPTY_SETTINGS.keys() - DEFAULTS == listed - {"wal_log_hints"}
+    assert {name for (name,) in forced} - REFUSED - EMPTY_SETTINGS.keys() - DEFAULTS == listed
 
 
 @pytest.mark.promise("PostgreSQL 18 offers OAuth where the manifest asks for it")

@@ -9,7 +9,7 @@ from control_plane.scenes import cluster, look, ready
 from lakebase_operator.api.allowed_changes import check_settings
 from lakebase_operator.api.branch import hosted
 from lakebase_operator.api.manifest import ManifestError, parse_branch
-from lakebase_operator.api.overridden_settings import BY_TLS
+from lakebase_operator.api.overridden_settings import BY_TLS, without_overridden
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.roles_model import SetClientCertificate
@@ -20,6 +20,7 @@ from lakebase_operator.resources.pg_hba import hba, ident
 SITE = PodSite("s3://bucket")
 SHOP = {"name": "shop", "login": True, "clientCertificate": True}
 BY_CERTIFICATE = "cert clientname=DN map=lakebase_roles"
+IMPORT = {"import": {"from": {"path": "/old"}}}
 OAUTH = "hostssl all ana all oauth issuer=https://login.example.com scope=openid"
 
 
@@ -148,3 +149,32 @@ def test_an_overridden_setting_is_refused_only_when_it_is_added() -> None:
     assert check_settings(None, plain) == check_settings(named, named) == []
     assert [it.split()[1] for it in check_settings(plain, named)] == ["ssl_cert_file"]
     assert SITE.postgres_parameters.keys() == BY_TLS.keys()
+
+
+def test_settings_that_are_in_force_or_equal_ours_are_not_refused() -> None:
+    """Manifests copy them from `SHOW ALL`, and must bring their lakebase back after a deletion."""
+    defaults = {"wal_log_hints": "off", "wal_decode_buffer_size": "512kB", "recovery_min_apply_delay": "0ms"}
+    harmless = {**SITE.postgres_parameters, **defaults, "sync_replication_slots": "Off"}
+
+    assert check_settings(None, cluster(postgres={"parameters": harmless}, roles=[SHOP]).spec) == []
+    assert without_overridden({**harmless, "synchronized_standby_slots": "gone"}) == harmless
+
+
+@pytest.mark.parametrize(
+    ("parameters", "bootstrap", "is_reported"),
+    [
+        ({"wal_log_hints": "off"}, {"initdb": {}}, False),
+        ({"wal_log_hints": "off"}, IMPORT, True),
+        ({"wal_log_hints": "on"}, IMPORT, False),
+        ({"wal_decode_buffer_size": "1MB"}, {"initdb": {}}, True),
+    ],
+)
+def test_a_setting_that_may_be_overridden_is_reported(
+    parameters: dict[str, str], bootstrap: object, is_reported: bool
+) -> None:
+    """Only `initdb` is sure to turn data checksums on."""
+    declared = cluster(postgres={"parameters": parameters}, bootstrap=bootstrap, compute={"replicas": 1})
+
+    status = plan(declared, look(ready())).status
+
+    assert (status.reason("SettingsOverridden") is not None) is is_reported

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from pydantic.config import JsonDict
 
 _ON, _OFF = ("on", "true", "yes", "1"), ("off", "false", "no", "0")
+_NO_TIME = ("0", "0ms", "0s", "0min")
 _OWN_FILES = "the operator issues the certificates; see services.hostnames and certificateAuthority"
 _OWN_SLOTS = "logical slots survive a failover without it"
 
@@ -19,22 +20,32 @@ class _Override(NamedTuple):
     harmless: tuple[str, ...] = ()
     """The usual spellings of the value that is in force anyway."""
 
+    @property
+    def accepted(self) -> list[str]:
+        """`harmless` in the usual cases of letters. The API server rates a rule that ignores case as expensive."""
+        return sorted({it for value in self.harmless for it in (value, value.upper(), value.title())})
+
 
 BY_TLS: Mapping[str, _Override] = {
     "ssl": _Override("TLS is always offered", _ON),
-    **dict.fromkeys(("ssl_ca_file", "ssl_cert_file", "ssl_key_file"), _Override(_OWN_FILES)),
+    "ssl_ca_file": _Override(_OWN_FILES, ("/etc/lakebase-tls/ca.crt",)),
+    "ssl_cert_file": _Override(_OWN_FILES, ("/etc/lakebase-tls/tls.crt",)),
+    "ssl_key_file": _Override(_OWN_FILES, ("/etc/lakebase-tls/tls.key",)),
 }
 """Replaced on Kubernetes, and on one machine if the manifest has hostnames or client certificates."""
 BY_AGENT: Mapping[str, _Override] = {
-    "recovery_min_apply_delay": _Override("a failover would wait for the delay; use the history", ("0",)),
+    "recovery_min_apply_delay": _Override("a failover would wait for the delay; use the history", _NO_TIME),
     "sync_replication_slots": _Override(_OWN_SLOTS, _OFF),
     "synchronized_standby_slots": _Override(_OWN_SLOTS, ("",)),
-    "wal_decode_buffer_size": _Override("replicas fetch pages that far ahead", ("8MB",)),
-    "wal_log_hints": _Override("page servers need hint bits in the WAL", _ON),
 }
 """`arguments` in `compute-postgres/src/settings.rs` replaces these."""
-ON_REPLICAS = ("wal_receiver_status_interval", "wal_receiver_timeout", "wal_retrieve_retry_interval")
-"""Replaced only on a compute that started as a replica. They are not refused: the subscriptions of other computes obey them."""
+ON_REPLICAS = (
+    "wal_decode_buffer_size",
+    "wal_receiver_status_interval",
+    "wal_receiver_timeout",
+    "wal_retrieve_retry_interval",
+)
+"""Replaced only on a compute that started as a replica. They are not refused: other computes obey them."""
 
 
 def overridden(parameters: Mapping[str, str], *, has_own_tls: bool) -> dict[str, str]:
@@ -44,8 +55,18 @@ def overridden(parameters: Mapping[str, str], *, has_own_tls: bool) -> dict[str,
     return {
         name: _message(name, known[name])
         for name, value in declared
-        if name in known and value not in map(str.lower, known[name].harmless)
+        if name in known and value not in known[name].harmless
     }
+
+
+def partly_overridden(parameters: Mapping[str, str], *, has_replicas: bool, has_checksums: bool) -> list[str]:
+    """Returns a warning for each setting that only some computes or databases replace. has_checksums: that is certain."""
+    declared = {name.lower(): value.strip().lower() for name, value in parameters.items()}
+    names = [name for name in ON_REPLICAS if has_replicas and name in declared]
+    found = [f"{name} has no effect on replicas, nor on a primary that was one" for name in names]
+    if not has_checksums and declared.get("wal_log_hints") in _OFF:
+        found.append("wal_log_hints stays on unless the database has data checksums")
+    return found
 
 
 def check_added(before: Mapping[str, str], after: Mapping[str, str]) -> list[str]:
@@ -55,7 +76,8 @@ def check_added(before: Mapping[str, str], after: Mapping[str, str]) -> list[str
 
 def without_overridden(parameters: Mapping[str, str]) -> dict[str, str]:
     """Returns the settings that the API server also accepts in a new resource. The others have no effect on Kubernetes."""
-    return {name: value for name, value in parameters.items() if name not in BY_TLS and name not in BY_AGENT}
+    known = {**BY_TLS, **BY_AGENT}
+    return {name: value for name, value in parameters.items() if name not in known or value in known[name].accepted}
 
 
 def rules_against_adding() -> list[JsonDict]:
@@ -63,7 +85,7 @@ def rules_against_adding() -> list[JsonDict]:
     return [
         {
             "rule": f"!('{name}' in self) || (oldSelf.hasValue() && '{name}' in oldSelf.value())"
-            + "".join(f" || self['{name}'] == '{value}'" for value in override.harmless),
+            + (f" || self['{name}'] in {override.accepted}" if override.accepted else ""),
             "message": _message(name, override),
             "optionalOldSelf": True,
         }
@@ -72,4 +94,4 @@ def rules_against_adding() -> list[JsonDict]:
 
 
 def _message(name: str, override: _Override) -> str:
-    return f"{name} is set by Lakebase ({override.reason}): leave it out"
+    return f"{name} is set by Lakebase ({override.reason}): leave it out, your value has no effect"

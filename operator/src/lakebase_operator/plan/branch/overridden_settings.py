@@ -1,6 +1,6 @@
 """The condition that warns of declared settings which are not in force (`api/overridden_settings.py`)."""
 
-from lakebase_operator.api.overridden_settings import ON_REPLICAS, overridden
+from lakebase_operator.api.overridden_settings import overridden, partly_overridden
 from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
@@ -11,9 +11,11 @@ def _conditions(draft: Draft, _log: Log) -> list[Condition]:
     spec = draft.spec
     has_own_tls = "ssl" in draft.site.postgres_parameters or spec.needs_tls
     problems = list(overridden(spec.postgres.parameters, has_own_tls=has_own_tls).values())
-    if spec.compute.replicas:
-        names = sorted(name for name in map(str.lower, spec.postgres.parameters) if name in ON_REPLICAS)
-        problems += [f"{name} has no effect on replicas, nor on a primary that was one" for name in names]
+    problems += partly_overridden(
+        spec.postgres.parameters,
+        has_replicas=spec.compute.replicas > 0,
+        has_checksums=spec.bootstrap.initdb is not None,
+    )
     text = "; ".join(problems)[:MESSAGE_CHARACTERS]
     return [Condition.of("SettingsApplied", False, "SettingsOverridden", text)] if problems else []
 
