@@ -68,8 +68,11 @@ impl CacheView {
         *self.working_set_bytes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The last query. Its wish to release holds for one sweep, so nothing is released once the operator has stopped asking.
     pub(crate) fn working_set_query(&self) -> Option<WorkingSetQuery> {
-        *self.working_set_query.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut stored = self.working_set_query.lock().unwrap_or_else(PoisonError::into_inner);
+        let query = (*stored)?;
+        stored.replace(WorkingSetQuery { releases_rest: false, ..query })
     }
 
     pub(crate) fn set_working_set_bytes(&self, bytes: Option<u64>) {
