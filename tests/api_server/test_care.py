@@ -102,6 +102,18 @@ def test_deleted_object_is_recreated(lakebase: Lakebase, shared: DirectNamespace
     assert lakebase.pods() == present
 
 
+def test_the_computes_budget_steps_aside_for_a_users(lakebase: Lakebase, shared: DirectNamespace) -> None:
+    """Kubernetes refuses every eviction of a pod that has two."""
+    selector = f"--selector=lakebase.dev/cluster={lakebase.name},app.kubernetes.io/component=compute"
+    lakebase.namespace.kubectl("create", "poddisruptionbudget", "mine", selector, "--min-available=1")
+    try:
+        wait_for("the budget has gone", lambda: not uid(lakebase, "poddisruptionbudget/demo-computes"), 60)
+    finally:
+        shared.remove("poddisruptionbudget", "mine")
+
+    wait_for("the budget is back", lambda: uid(lakebase, "poddisruptionbudget/demo-computes"), 60)
+
+
 def declared(lakebase: Lakebase, which: str) -> Document:
     """Returns an object without its metadata and status."""
     found = lakebase.namespace.get(*which.split("/"))

@@ -74,7 +74,12 @@ def test_foreign_object_is_left_alone_and_reported(
             await found.carry_out(RemoveMember("demo-sk-0", volume=True))
             assert store.objects[path] == before
 
-            del store.objects[path]
+            if path == BUDGET:
+                # Foreign budgets are watched, too.
+                store.remove(path)
+                await asyncio.wait_for(found.gone.wait(), 10)
+            else:
+                del store.objects[path]
             if ours is not None:
                 # Put the original back, because this test has no engine that could create a new authority.
                 store.write(path, ours)

@@ -137,6 +137,11 @@ def lake_replica(cluster: str) -> str:
     return f"{check_cluster_name(cluster)}-lake"
 
 
+def compute_budget(cluster: str) -> str:
+    """The PodDisruptionBudget of the computes."""
+    return f"{cluster}-computes"
+
+
 def pooler_service(cluster: str) -> str:
     """Returns the name of the Service that leads to the poolers."""
     return f"{check_cluster_name(cluster)}-pooler"

@@ -14,11 +14,11 @@ from lakebase_operator.plan.planner import plan
 
 PLATFORM = Path(lakebase_operator.platform.__file__).parent
 BRANCHES = {
-    "kubernetes/apply.py": 26,
+    "kubernetes/apply.py": 29,
     "kubernetes/apply_endpoints.py": 6,
     "kubernetes/apply_members.py": 43,
-    "kubernetes/apply_objects.py": 27,
-    "local/apply.py": 30,
+    "kubernetes/apply_objects.py": 28,
+    "local/apply.py": 29,
 }
 """Before raising a number, check the new branch: it may ask how far a step has got, or handle an error. A branch that chooses
 what happens to a member belongs in `plan/`, as a step or a field of one."""

@@ -10,7 +10,7 @@ from lakebase_operator.api.quantities import format_size
 from lakebase_operator.api.services import IpFamilyPolicy
 from lakebase_operator.platform.kubernetes.api import REFUSALS, Api, ApiFailed, key_of
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_left_over, is_ours
-from lakebase_operator.platform.kubernetes.watch_cache import Objects, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, is_budget_of_user, metadata
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
 from lakebase_operator.resources.kubernetes.pod import asks_for_too_much, growth, is_smaller
 
@@ -79,7 +79,7 @@ class ObjectWriter:
     async def delete(self, kind: str, name: str) -> None:
         """Deletes an object if it exists and belongs to this lakebase."""
         found = self.objects.get(kind, self.owner.namespace, name)
-        if found is not None and is_ours(found, self.owner):
+        if found is not None and is_ours(found, self.owner) and not is_budget_of_user(found):
             await self.api.delete(kind, self.owner.namespace, name, str(metadata(found)["uid"]))
 
     async def delete_pod(self, pod: Object, *, force: bool = False) -> None:

@@ -27,7 +27,9 @@ _log = logging.getLogger("lakebase.operator")
 
 SELECTOR = f"{naming.LABEL_MANAGER}={naming.MANAGER}"
 KINDS = ("Pod", "PersistentVolumeClaim", "Service", "EndpointSlice", "Safekeeper", "PageServerShard", "Compute")
-METADATA_KINDS = ("ConfigMap", "Secret", "PodDisruptionBudget", "NetworkPolicy")
+BUDGET = "PodDisruptionBudget"
+"""Those of users are cached, too, under the owner "". Each has its `selector` beside its metadata."""
+METADATA_KINDS = ("ConfigMap", "Secret", BUDGET, "NetworkPolicy")
 """Only metadata is cached for these kinds: enough to know that an object exists, its hash, and whether it was edited."""
 _SECRETS = "Secret"
 """The API server is asked only for the metadata of Secrets, so keys and passwords never reach the cache."""
@@ -147,7 +149,9 @@ class Objects:
         if known is not None and version(known) >= version(found):
             return
         # Do not cache `managedFields`: it is half of an object's size, and is needed only once, to detect edits by other clients.
-        kept = {"metadata": {name: value for name, value in metadata(found).items() if name != "managedFields"}}
+        kept: Object = {"metadata": {name: value for name, value in metadata(found).items() if name != "managedFields"}}
+        if key[0] == BUDGET:
+            kept["selector"] = cast("Object", found.get("spec") or {}).get("selector")
         self._forget(key)
         stored = self._cache[key] = {"kind": key[0], **kept} if key[0] in METADATA_KINDS else {**found, **kept}
         self._by_lakebase.setdefault(_owner(stored), {})[key] = stored
@@ -243,7 +247,7 @@ class Objects:
 
 
 def _selector(kind: str) -> str:
-    return "" if kind in _OF_USERS else SELECTOR
+    return "" if kind in _OF_USERS or kind == BUDGET else SELECTOR
 
 
 def _is_not_installed(error: Exception) -> bool:
@@ -254,8 +258,15 @@ def _owner(found: Object) -> Key:
     """Returns the index key: kind, namespace and `Owner.key` (empty if the object's labels name no owner)."""
     if found["kind"] == DATABASE:
         return DATABASE, *lakebase_of(found)
+    if is_budget_of_user(found):
+        return BUDGET, str(metadata(found)["namespace"]), ""
     owner = cluster_of(found) if found["kind"] == BRANCH else owner_key(labels(found))
     return str(found["kind"]), str(metadata(found)["namespace"]), owner
+
+
+def is_budget_of_user(found: Object) -> bool:
+    """Whether this is a PodDisruptionBudget without the operator's label. It may well have that of a lakebase."""
+    return found["kind"] == BUDGET and labels(found).get(naming.LABEL_MANAGER) != naming.MANAGER
 
 
 def cluster_of(branch: Object) -> str:

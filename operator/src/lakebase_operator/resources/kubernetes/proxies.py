@@ -2,7 +2,6 @@
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
-from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.resources.kubernetes.endpoints import endpoint
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.network_policy import proxy_policy
@@ -11,9 +10,7 @@ from lakebase_operator.resources.site import PROXY_ROLES, Port, Role
 
 
 def shared_by(role: Role, owner: Owner, spec: ClusterSpec, *, has_network_policies: bool) -> list[Object]:
-    """Returns the objects that the members of a role need for their clients."""
-    if role is Role.COMPUTE:
-        return [_compute_budget(owner)] if spec.compute.count > 1 else []
+    """Returns the objects that the members of a role need for their clients; none for the roles of the engine."""
     has_policy = has_network_policies and role in PROXY_ROLES
     found = [proxy_policy(owner, role, has_read_pooler=spec.has_read_pooler)] if has_policy else []
     if role is not Role.POOLER or spec.pooler is None:
@@ -32,24 +29,18 @@ def shared_by(role: Role, owner: Owner, spec: ClusterSpec, *, has_network_polici
     return [*found, service, budget]
 
 
-def undeclared(owner: Owner, spec: ClusterSpec, status: ClusterStatus | None) -> list[tuple[str, str]]:
+def undeclared(owner: Owner, spec: ClusterSpec) -> list[tuple[str, str]]:
     """Returns kind and name of the shared objects that must not exist. Network policies stay: clients may still be connected."""
     kinds = ("Service", "PodDisruptionBudget") if spec.pooler is None else ()
-    # The budget would keep an only compute on its node for ever, and monitoring takes one without pods for an outage.
-    is_alone = spec.compute.count == 1 or (status is not None and status.is_asleep)
-    budgets = [("PodDisruptionBudget", _budget_name(owner))] if is_alone else []
-    return [*budgets, *((kind, naming.pooler_service(owner.name)) for kind in kinds)]
+    return [(kind, naming.pooler_service(owner.name)) for kind in kinds]
 
 
-def _compute_budget(owner: Owner) -> Object:
+def compute_budget(owner: Owner) -> Object:
     """Keeps evictions from taking the primary together with the last compute that could take over."""
     limits: Object = {
         "minAvailable": 1,
         "unhealthyPodEvictionPolicy": "AlwaysAllow",
         "selector": {"matchLabels": {**owner.labels, naming.LABEL_ROLE: Role.COMPUTE.value}},
     }
-    return new_object("PodDisruptionBudget", metadata(owner, _budget_name(owner), role=Role.COMPUTE.value), spec=limits)
-
-
-def _budget_name(owner: Owner) -> str:
-    return f"{owner.name}-computes"
+    meta = metadata(owner, naming.compute_budget(owner.name), role=Role.COMPUTE.value)
+    return new_object("PodDisruptionBudget", meta, spec=limits)
