@@ -7,17 +7,20 @@ import pytest
 
 from control_plane.clusters import demo
 from control_plane.maintenance import HOUR_MS, WINDOW
-from control_plane.scenes import look, serving
+from control_plane.scenes import look, serving, with_status
 from control_plane.world import World
-from lakebase_operator.api.maintenance import NOW, Maintenance, MaintenanceStatus
+from lakebase_operator.api.maintenance import NOW, Maintenance, MaintenanceStatus, Rollout
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import EnsureMember, RequestKind, Step
 from lakebase_operator.plan.operations.maintenance.held import in_force
 from lakebase_operator.plan.operations.maintenance.phases import STALLED_MS_MAX
 from lakebase_operator.plan.planner import plan
+from lakebase_operator.resources.site import Role
 
 OLD, NEW = "engine:0", "engine:1"
+STREAM = {"to": {"url": "s3://west/demo"}, "prove": "never", "stream": True}
+LIMITED = {**STREAM, "maxLoss": "10s"}
 
 
 def unix_ms(text: str) -> int:
@@ -107,6 +110,36 @@ def test_repairs_go_on_with_the_old_image() -> None:
 
     assert set(world.members.images.values()) == {OLD}
     assert len(state(world).waiting) == 2
+
+
+@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
+def test_access_rules_hostnames_and_max_loss_do_not_wait() -> None:
+    """A member that was outdated until the window would get no files, and so admit a client that has been shut out."""
+    world = serving(maintenance=WINDOW, services={"hostnames": ["old.example.org"]}, backup=STREAM)
+    world.maintenance.image, rule = NEW, "host all leaver all reject"
+
+    world.declare(
+        postgres={"parameters": {"max_connections": "300", "work_mem": "9MB"}, "hba": [rule]},
+        services={"hostnames": ["db.example.org"]},
+        backup=LIMITED,
+    )
+
+    assert not restarted(world.rounds(5))
+    for name in world.agents:
+        text = "".join(world.members.manifests[name].files.values())
+        assert [it in text for it in (rule, "db.example.org", "9MB", "limit_ms")] == [True] * 4
+        assert '"300"' not in text
+
+
+def test_under_max_loss_the_safekeepers_restart_before_the_shipper() -> None:
+    """If a new image does not start, the rollout stops at the first safekeeper. Without a shipper, all commits would wait."""
+    world = serving(backup=LIMITED)
+    world.until("promised", lambda: world.status.stream and world.status.stream.max_loss_ms)
+
+    world.ask(RequestKind.RESTART)
+    order = [it.manifest.role for it in world.rounds(80) if isinstance(it, EnsureMember) and it.restarts]
+
+    assert order[: order.index(Role.SHIPPER)].count(Role.SAFEKEEPER) == 3
 
 
 @pytest.mark.parametrize(("kind", "to"), [(RequestKind.UPGRADE, "18"), (RequestKind.SWITCHOVER, "")])
@@ -210,6 +243,16 @@ def test_a_rollout_that_stalls_has_failed_until_it_gets_on() -> None:
     assert (rollout.engine_image, "demo-ps-0" in rollout.problem) == (NEW, True)
     world.storage.is_away = False
     world.until("finished", lambda: not state(world).rollout)
+
+
+def test_a_failed_rollout_is_degraded_without_any_other_problem() -> None:
+    """It stops all other lakebases, so an alert has to tell of it."""
+    world = serving()
+    stalled = Rollout(mark="a", remaining=1, progress_ms=world.now - STALLED_MS_MAX)
+
+    late = plan(world.cluster, with_status(look(world), maintenance=MaintenanceStatus(rollout=stalled))).status
+
+    assert (late.phase, late.summary.partition(":")[0]) == ("Degraded", "RolloutFailed")
 
 
 @pytest.mark.parametrize("has_local_proxy", [False, True])

@@ -446,6 +446,8 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         yield "SettingsRefused", f"PostgreSQL runs without {'; '.join(sorted(refused))}"[:MESSAGE_CHARACTERS]
     if text := failed_resharding(draft):
         yield "ReshardingFailed", text
+    if (state := draft.status.maintenance) and state.rollout and state.rollout.problem:
+        yield "RolloutFailed", state.rollout.problem
     if small := {name: member.size_refusal for name, member in observed.members.items() if member.stays_small}:
         text = (
             f"{', '.join(sorted(small))}: the volume cannot grow to the size in the manifest; "

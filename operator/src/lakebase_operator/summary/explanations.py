@@ -381,6 +381,10 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Provide enough resources to run the old and the new page servers at the same time. "
         "The change is retried after 10 minutes.",
     ),
+    "RolloutFailed": Explanation(
+        "Restarts have begun, and do not get on. With the chart's rollouts.atOnce, other lakebases wait for their new image.",
+        "Fix the cause: the operator keeps trying.",
+    ),
     "VolumeStaysSmall": Explanation(
         "A volume cannot be enlarged to the size in the manifest.",
         "Check the storage class and the quota: see VolumeStaysSmall in docs/reference/conditions.md.",

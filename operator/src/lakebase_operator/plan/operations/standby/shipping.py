@@ -8,7 +8,7 @@ from lakebase_operator.api.status import Topic
 from lakebase_operator.api.stream import StreamStatus
 from lakebase_operator.plan.branch.rollout import keep_member
 from lakebase_operator.plan.core.draft import Draft
-from lakebase_operator.plan.core.max_loss import promised_limit_ms
+from lakebase_operator.plan.core.max_loss import promised_limit_ms, why_commits_wait
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.seal import awaits_stream, shipper_report, ships_other_log
 from lakebase_operator.plan.model import RemoveMember
@@ -42,7 +42,10 @@ def keep_stream(draft: Draft, log: Log) -> None:
         return
     wanted = promising(shipper(draft.name, store, draft.identity, safekeepers, draft.site), state.max_loss_ms)
     for manifest in keep_member(draft, wanted):
-        draft.ensure(manifest)
+        if _restarts_later(draft, state):
+            draft.wait(f"{name}: restart waits for the safekeepers")
+        else:
+            draft.ensure(manifest)
         if draft.differences is not None:
             draft.differences += (f"{name} needs a restart for the changed manifest",)
     _ask_for_backup(draft)
@@ -50,6 +53,12 @@ def keep_stream(draft: Draft, log: Log) -> None:
         draft.wait(f"waits until {name} has seen in {store.url} that no standby has taken over", Topic.START)
     elif stored.is_asleep and draft.since_ms(stored.sleep.since_ms if stored.sleep else 0) < LAST_WAL_MS_MAX:
         draft.wait(f"{name}: ships the last commits before it stops")
+
+
+def _restarts_later(draft: Draft, state: StreamStatus) -> bool:
+    """Under `maxLoss`, a shipper whose new image does not start would stop all commits, so the safekeepers try that first."""
+    is_untried = any(grant.name in draft.outdated for grant in draft.stored.safekeepers)
+    return is_untried and state.max_loss_ms > 0 and not why_commits_wait(draft)
 
 
 def _state(draft: Draft, log: Log, url: str) -> StreamStatus:
