@@ -147,6 +147,23 @@ def test_value_can_be_corrected_until_it_is_in_force(
     assert expected in str(refused.value)
 
 
+def test_stream_stays_while_it_may_promise_a_limit(namespace: Namespace) -> None:
+    """The status says so after `maxLoss` has left the spec."""
+    document = example(**{"metadata.name": "limited", "spec.backup": {"to": {"url": "s3://west"}, "stream": True}})
+    namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(document))
+
+    def patch(changes: object, *options: str) -> None:
+        namespace.kubectl("patch", "lakebase/limited", *options, "--type=merge", "--patch", json.dumps(changes))
+
+    for known in ({"maxLossMs": 10_000}, {"maxLossMs": None, "withdrawingMs": 1}):
+        patch({"status": {"stream": {"url": "s3://west", **known}}}, "--subresource=status")
+        for backup in (None, {"to": {"endpoint": "http://north:9000"}}):
+            with pytest.raises(CommandFailed, match="a standby relies on maxLoss"):
+                patch({"spec": {"backup": backup}})
+    patch({"status": {"stream": {"withdrawingMs": None}}}, "--subresource=status")
+    patch({"spec": {"backup": None}})
+
+
 def test_source_of_a_restore_is_fixed_once_it_has_succeeded_but_keys_and_backups_are_not(namespace: Namespace) -> None:
     """Keys may be rotated while layers are still being copied."""
     namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(example_manifest("restore-from-backup.yaml")))

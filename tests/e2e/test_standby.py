@@ -90,11 +90,13 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
     """A client keeps the password of the east, and trusts only the company's authority."""
     authority = share_authority(tmp_path, namespace, first_region)
     to = {"url": _URL, "endpoint": f"http://objectstore.{namespace.name}:9000", "credentials": {"secretName": "west"}}
-    east = Lakebase(first_region, **_BOTH, backup=streaming_to(_URL) | {"to": to})
+    east = Lakebase(first_region, **_BOTH, backup=streaming_to(_URL) | {"to": to, "maxLoss": "30s"})
     east.wait_ready()
     writer, client = Writer(east), run_client(east, "client", _VERIFYING | {"COMPANY": authority})
     assert client("""echo "$COMPANY" >"$PGSSLROOTCERT" && psql -AtXc 'SELECT current_user'""") == "app"
     wait_reason(east, "Streaming", "StreamCurrent")
+    # The primary obeys the limit now, so each commit needs a lease from the shipper.
+    writer.wait_goes_on(len(writer.acknowledged()))
 
     password = first_region.kubectl("get", "secret", "demo-app", "--template={{.data.password | base64decode}}")
     namespace.kubectl("create", "secret", "generic", "demo-app", f"--from-literal=password={password}")
@@ -110,13 +112,15 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
         lambda: str(west.status()),
     )
     assert not verified.verification_problem
+    assert verified.reach is not None
+    assert verified.reach.max_loss_ms == 30_000
     logins = west.condition("LoginsMatch")
     assert set(west.pods()) <= {"demo-standby", "demo-proof"}
     assert namespace.kubectl("get", "pvc", "--output=name").split() == ["persistentvolumeclaim/objectstore"]
 
     cut_ms = max(writer.acknowledged().values())
     close_store(namespace)
-    wait_reason(east, "Streaming", "StreamBehind", "StreamFailing")
+    wait_reason(east, "Streaming", "StreamBehind", "StreamFailing", "CommitsHeld")
     said = west.command("promote", "--yes", seconds=300)
 
     print(said)
@@ -130,6 +134,9 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
     assert set() < {number for number, at_ms in acknowledged.items() if at_ms < complete_ms} <= stored
     assert {number for number in acknowledged if number < max(stored)} <= stored
     assert max(acknowledged) > max(stored), "the east was to write on"
+    assert "at most 30s of commits are lost" in said
+    # The rest is for a busy client to note the time.
+    assert max(acknowledged.values()) < complete_ms + 30_000 + 10_000
 
     namespace.kubectl("delete", "networkpolicy", "cut")
     wait_reason(east, "Streaming", "StreamSealed")

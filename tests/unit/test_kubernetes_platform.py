@@ -37,6 +37,7 @@ from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.removal import read_remains
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.pageserver import page_server
+from lakebase_operator.resources.shipper import shipper
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.operator_scene import (
     LONG_AGO,
@@ -164,6 +165,33 @@ def test_replacement_page_server_avoids_the_old_node(store: ApiInMemory) -> None
     asyncio.run(whole())
     made = yaml.safe_dump(store.objects[pod])
     assert "operator: NotIn\n            values:\n            - node-3" in made
+
+
+def test_silent_shipper_loses_only_its_pod_and_the_next_avoids_its_node(store: ApiInMemory) -> None:
+    """The step may be repeated before the plan sees that the pod is gone."""
+    meta = metadata(OWNER, "demo-shipper", role="shipper", member="demo-shipper")
+    pod, service = f"{SHOP}/pods/demo-shipper", f"{SHOP}/services/demo-shipper"
+    old = store.write(pod, {"kind": "Pod", "metadata": meta, "spec": {"nodeName": "node-3"}, "status": {}})
+    store.write(service, {"kind": "Service", "metadata": meta})
+    certified(store, "demo-shipper")
+
+    async def whole() -> None:
+        async with scene(store, backup={"to": {"url": "s3://west"}, "stream": True}) as found:
+            await found.endpoints()
+            removal = RemoveMember("demo-shipper", volume=False, at_once=True)
+            assert await found.carry_out(removal) is Result.DONE
+            found.gone.clear()
+            store.objects[pod] = old
+            store.remove(pod)
+            await asyncio.wait_for(found.gone.wait(), 10)
+            assert await found.carry_out(removal) is Result.DONE
+            assert service in store.objects
+            bucket, identity = read_manifest(found.found).spec.object_storage, Identity(cluster="c", branch="b")
+            manifest = shipper("demo", bucket, identity, (), PodSite("s3://bucket"))
+            assert await found.carry_out(EnsureMember(manifest)) is Result.DONE
+
+    asyncio.run(whole())
+    assert "operator: NotIn\n            values:\n            - node-3" in yaml.safe_dump(store.objects[pod])
 
 
 class Behind(ApiInMemory):

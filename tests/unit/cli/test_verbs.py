@@ -376,6 +376,36 @@ def test_psql_explains_that_a_declared_role_has_no_password_yet(scene: Scene) ->
     assert "has no password yet" in scene.type("psql", "--user clerk", 1)
 
 
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ({"maxLossMs": 0}, "raised or removed"),
+        ({"maxLossMs": 20_000}, "raised or removed"),
+        ({"hasGap": True}, "got a gap"),
+        ({"maxLossMs": 5000}, "last promised maxLoss: 5s"),
+    ],
+)
+def test_promote_stops_if_the_bound_gets_worse_while_it_asks(scene: Scene, change: Object, words: str) -> None:
+    """The question may be open for hours."""
+    reach: Object = {"completeMs": 2000, "maxLossMs": 10_000}
+    play_standby(scene, reach=reach)
+
+    def confirm(_person: Person, _question: str) -> None:
+        play_standby(scene, reach=reach | change)
+
+    scene.monkeypatch.setattr(Person, "confirm", confirm)
+    is_worse = "promised" not in words
+
+    assert words in scene.type("promote", "", int(is_worse))
+    assert (scene.request().kind is RequestKind.LOOK) is is_worse
+
+
+def test_promote_does_not_take_its_own_seal_for_that_of_another_standby(scene: Scene) -> None:
+    """Regression: it did after the seal's job had died."""
+    play_standby(scene, cluster="own", promotion="own", reach={"sealedBy": "own", "maxLossMs": 10_000})
+    assert "an earlier promotion continues" in scene.type("promote", "--yes", 1)
+
+
 def test_promote_and_handover_name_the_logins_and_slots_that_would_not_move(scene: Scene) -> None:
     """Before they ask."""
     play_standby(scene, comparedMs=3400, loginProblem="no password is stored here for clerk")

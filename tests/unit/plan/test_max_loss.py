@@ -1,22 +1,32 @@
 """The order in which `backup.maxLoss` reaches computes and shipper, and a promotion's wait, in the simulated world."""
 
+from dataclasses import replace
+
 import pytest
 
 from control_plane.clusters import demo
-from control_plane.scenes import serving
+from control_plane.loop import TICK_MS
+from control_plane.scenes import look, serving
+from control_plane.shipper import limit_in
 from control_plane.world import World
 from lakebase_operator.api.allowed_changes import check_change
 from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST
 from lakebase_operator.api.bootstrap import Standby
-from lakebase_operator.api.stream import SealedState
-from lakebase_operator.plan.model import EnsureMember, ImportJob, RequestKind
+from lakebase_operator.api.status import ClusterStatus, RestorePhase
+from lakebase_operator.api.stream import LIMIT_DEFERRED, SealedState
+from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.max_loss import obeyed_limit_ms
+from lakebase_operator.plan.model import EnsureMember, ImportJob, RemoveMember, RequestKind
 from lakebase_operator.plan.operations.standby.identity import promoted_uuid
+from lakebase_operator.plan.operations.standby.sealed import in_effect
+from lakebase_operator.plan.operations.standby.shipping import REPLACE_PAUSE_MS, WITHDRAWAL_MS_MAX
 from lakebase_operator.plan.operations.standby.step_types import SealJob
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.resources.backup import restore_arguments
 
 STREAM = {"to": {"url": "s3://west/demo"}, "prove": "never", "stream": True}
 LIMITED = {**STREAM, "maxLoss": "10s"}
+ELSEWHERE = ({"url": "s3://north/demo"}, {"url": "s3://west/demo", "endpoint": "http://north:9000"})
 SHIPPER = "demo-shipper"
 
 
@@ -69,15 +79,14 @@ def test_promise_outlasts_a_failover_and_a_new_operator() -> None:
 def test_seal_does_not_take_the_limit_from_a_primary_that_is_yet_to_be_fenced() -> None:
     """Its waiting commits would be acknowledged after the promotion."""
     world = streaming(LIMITED)
+    before = [world.members.manifests[it.name] for it in world.status.computes]
     world.members.stream.sealed_by = "00000000-0000-4000-8000-00000000beef"
     steps = world.rounds(20)
 
     assert world.status.holds("Fenced")
-    assert all(
-        "max-loss.toml" in it.manifest.files
-        for it in steps
-        if isinstance(it, EnsureMember) and "compute.toml" in it.manifest.files
-    )
+    given = [it.manifest for it in steps if isinstance(it, EnsureMember) and "compute.toml" in it.manifest.files]
+    assert {limit_in(it) for it in (*given, *before)} == {10_000}
+    assert obeyed_limit_ms(Draft(in_effect(world.cluster, world.status), look(world))) == 10_000
     assert {it.max_loss_ms for it in world.agents.values()} == {10_000}
 
 
@@ -90,6 +99,8 @@ def test_promotion_whose_seal_is_only_found_by_a_look_still_waits_and_restores_w
     assert world.request is not None
     stream.sealed_by, stream.max_loss_ms = promoted_uuid(declared, world.cluster.metadata.uid, world.request.id), 10_000
 
+    world.until("found", lambda: world.status.standby and world.status.standby.promotion)
+    assert not world.status.reason("OtherStandbyPromoted")
     first, *_, restore = (it for it in world.rounds(20) if isinstance(it, SealJob | ImportJob))
 
     assert isinstance(first, SealJob)
@@ -99,8 +110,124 @@ def test_promotion_whose_seal_is_only_found_by_a_look_still_waits_and_restores_w
     assert {"--number=1", "--stream-through=7"} <= set(arguments)
 
 
-@pytest.mark.parametrize("after", [None, {"to": STREAM["to"]}, {**LIMITED, "to": {"url": "s3://north/demo"}}])
+@pytest.mark.parametrize("after", [None, {"to": STREAM["to"]}, *({**LIMITED, "to": to} for to in ELSEWHERE)])
 def test_stream_with_a_limit_neither_stops_nor_moves(after: object) -> None:
     """Its last object would go on promising the limit to the standby."""
     assert check_change(demo(backup=LIMITED).spec, demo(backup=after).spec) == [MAX_LOSS_GOES_FIRST]
     assert not check_change(demo(backup=STREAM).spec, demo(backup=after).spec)
+
+
+def may_stop(world: World) -> bool:
+    """Whether the stream may be removed from the manifest."""
+    return not check_change(world.cluster.spec, demo().spec, stream=world.status.stream)
+
+
+def test_stream_stops_only_once_the_bucket_knows_that_the_limit_is_removed() -> None:
+    """Regression: two changes in a row left the promise in the last object for ever."""
+    world = streaming(LIMITED)
+    world.members.stream.is_away = True
+    world.declare(backup=STREAM)
+    assert not may_stop(world)
+    world.rounds(20)
+    assert (limits(world), may_stop(world)) == (({0}, 10_000), False)
+
+    world.members.stream.is_away = False
+    world.until("withdrawn", lambda: may_stop(world))
+    assert limits(world) == ({0}, 0)
+
+
+def test_stream_may_leave_a_bucket_that_stays_away() -> None:
+    """The lakebase would never have backups again."""
+    world = streaming(LIMITED)
+    world.members.stream.is_away = True
+    world.declare(backup=STREAM)
+    world.rounds(20)
+
+    world.now += WITHDRAWAL_MS_MAX
+    world.rounds(20)
+
+    assert may_stop(world)
+
+
+@pytest.mark.parametrize("is_old_engine", [False, True])
+def test_restored_state_serves_only_once_it_obeys_the_promised_limit(is_old_engine: bool) -> None:
+    """Its file may be late. An engine without the field has promised nothing, and is not waited for."""
+    world = streaming(STREAM)
+    for agent in world.agents.values():
+        agent.knows_max_loss = not is_old_engine
+    world.declare(backup=LIMITED)
+    world.rounds(20)
+    world.ask(RequestKind.RESTORE, world.status.commit_lsn)
+    world.until("main", lambda: world.status.restore and world.status.restore.phase is RestorePhase.FENCE)
+    primary = world.agents[world.status.primary]
+    primary.knows_max_loss = False
+
+    world.rounds(40)
+    assert (world.status.restore is None, world.status.stream and world.status.stream.max_loss_ms) == (
+        (True, 0) if is_old_engine else (False, 10_000)
+    )
+
+    primary.knows_max_loss = True
+    world.until("restored", lambda: world.status.restore is None)
+
+
+def test_promoted_standby_obeys_its_own_limit_once_its_stream_has_been_current() -> None:
+    """Regression: with `backup.to` in the lost region it could never commit."""
+    world = World(demo(standby={"from": "s3://east/demo", "prove": "never"}, backup=LIMITED))
+    stream = world.members.stream
+    world.ask(RequestKind.PROMOTE)
+    world.until("sealed", lambda: world.status.standby and world.status.standby.seal)
+    # From here on, the world's one stream is that of the promoted lakebase.
+    stream.sealed_by, stream.is_away = None, True
+    world.until("serving", lambda: world.status.holds("Available") and world.status.reason("StreamFailing"))
+    assert limits(world) == ({0}, 0)
+    assert any(LIMIT_DEFERRED in it.message for it in world.status.conditions)
+
+    assert world.status.identity is not None
+    stream.is_away = False
+    world.jobs.backups.append((world.status.identity.branch, 0))
+    world.until("in force", lambda: limits(world) == ({10_000}, 10_000), ticks=4)
+    stream.is_away = True
+    world.reset_status(world.host, ClusterStatus())
+    world.until("serving again", lambda: world.status.holds("Available"), ticks=4)
+    world.rounds(10)
+    assert limits(world) == ({10_000}, 10_000)
+
+
+@pytest.mark.parametrize("backup", [STREAM, LIMITED])
+def test_outdated_primary_restarts_out_of_turn_only_to_lose_a_removed_limit(backup: object) -> None:
+    """It gets no files, and would wait for the other members with its commits held."""
+    world = streaming(LIMITED)
+    world.declare(backup=backup)
+    seen, name = look(world), world.status.primary
+    last = seen.computes[name]
+    assert last.report is not None
+    members = {key: replace(it, revision="old") for key, it in seen.members.items()}
+    computes = {**seen.computes, name: replace(last, report=replace(last.report, commits_held="no lease"))}
+
+    steps = plan(world.cluster, replace(seen, members=members, computes=computes)).steps
+
+    restarted = [it.manifest.name for it in steps if isinstance(it, EnsureMember) and it.restarts]
+    assert (name in restarted) is (backup is STREAM)
+
+
+@pytest.mark.parametrize(("backup", "count"), [(STREAM, 0), (LIMITED, 1)])
+def test_silent_shipper_is_replaced_once_if_commits_depend_on_it(backup: object, count: int) -> None:
+    """The next one is silent too, and has to be given time."""
+    world = streaming(backup)
+    world.now += REPLACE_PAUSE_MS
+    world.rounds(10)
+    world.operators[0].cut_off.add(SHIPPER)
+    assert RemoveMember(SHIPPER, volume=False, at_once=True) not in world.rounds(2)
+    # The world would drop a step for a member that is cut off, so the test carries it out.
+    removals = 0
+    for _ in range(8):
+        world.tick(1_000 // TICK_MS)
+        if RemoveMember(SHIPPER, volume=False, at_once=True) in plan(world.cluster, look(world)).steps:
+            removals += 1
+            world.members.remove(SHIPPER, world.now)
+            world.operators[0].cut_off.clear()
+            world.rounds(2)
+            world.operators[0].cut_off.add(SHIPPER)
+
+    assert (removals, SHIPPER in world.members.shippers) == (count, True)

@@ -12,12 +12,18 @@ from lakebase_operator.api.bootstrap import RESTORE_FIXED, Bootstrap
 from lakebase_operator.api.branch import FIXED, BranchSpec
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.overridden_settings import check_added, overridden
+from lakebase_operator.api.stream import StreamStatus
 
 _STATEMENTS = "initdb.postInitSQL"
 
 
 def check_change(
-    before: ClusterSpec, after: ClusterSpec, *, is_made: bool = True, is_declared: bool = True
+    before: ClusterSpec,
+    after: ClusterSpec,
+    *,
+    is_made: bool = True,
+    is_declared: bool = True,
+    stream: StreamStatus | None = None,
 ) -> list[str]:
     """Returns one line for each change from `before` to `after` that cannot be carried out.
 
@@ -31,8 +37,9 @@ def check_change(
         )
     old, new = before.backup, after.backup
     # Only the shipper of the old stream can withdraw the limit there.
-    if old is not None and old.max_loss and not (new is not None and new.stream and new.to.url == old.to.url):
-        problems.append(MAX_LOSS_GOES_FIRST)
+    if old is not None and old.stream and (old.max_loss or (stream is not None and stream.may_promise)):
+        stays = new is not None and new.stream and (new.to.url, new.to.endpoint) == (old.to.url, old.to.endpoint)
+        problems += [] if stays else [MAX_LOSS_GOES_FIRST]
     if is_made:
         problems += _check_bootstrap(before.bootstrap, after.bootstrap, is_declared=is_declared)
     return problems

@@ -20,7 +20,8 @@ _LOSS_MS_MIN, _LOSS_MS_MAX = 5_000, 120_000
 _LOSS_ADVICE = "write 5s to 2min: with less, commits would wait for each object, and a promotion waits this long"
 _NEEDS_STREAM = "maxLoss needs stream: true"
 MAX_LOSS_GOES_FIRST = (
-    "spec.backup: a standby relies on maxLoss: remove that first, and then stop or move the stream in a second change"
+    "spec.backup: a standby relies on maxLoss: remove that first, and stop or move the stream once the lakebase, awake, "
+    "has written that to the bucket or has tried for 2min"
 )
 _SQL_CHARACTERS_MAX = 16_384
 """The statements reach a pod as one argument or variable, which Linux limits to 128 KiB."""

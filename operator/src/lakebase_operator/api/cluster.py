@@ -81,8 +81,14 @@ CHANGES = rules(
     ),
     *(_stays_after_restore(name, empty) for name, empty in RESTORE_FIXED.items()),
     (
-        "!(has(oldSelf.spec.backup) && has(oldSelf.spec.backup.maxLoss)) || (has(self.spec.backup) && "
-        "has(self.spec.backup.stream) && self.spec.backup.stream && self.spec.backup.to.url == oldSelf.spec.backup.to.url)",
+        "!(has(oldSelf.spec.backup) && has(oldSelf.spec.backup.stream) && oldSelf.spec.backup.stream && "
+        "(has(oldSelf.spec.backup.maxLoss) || (has(self.status) && has(self.status.stream) && "
+        "(!has(self.status.stream.sealedBy) || size(self.status.stream.sealedBy) == 0) && "
+        "((has(self.status.stream.maxLossMs) && self.status.stream.maxLossMs != 0) || "
+        "(has(self.status.stream.withdrawingMs) && self.status.stream.withdrawingMs != 0))))) || (has(self.spec.backup) && "
+        "has(self.spec.backup.stream) && self.spec.backup.stream && self.spec.backup.to.url == oldSelf.spec.backup.to.url && "
+        "(has(self.spec.backup.to.endpoint) ? self.spec.backup.to.endpoint : '') == "
+        "(has(oldSelf.spec.backup.to.endpoint) ? oldSelf.spec.backup.to.endpoint : ''))",
         MAX_LOSS_GOES_FIRST,
     ),
     ("has(self.spec.standby) == has(oldSelf.spec.standby)", STANDBY_STAYS),

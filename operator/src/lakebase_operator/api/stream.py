@@ -11,6 +11,7 @@ STREAMING = "Streaming"
 """The type of the stream's condition, on both sides."""
 LOGINS_MATCH = "LoginsMatch"
 STANDBY_PHASE = "Standby"
+LIMIT_DEFERRED = "maxLoss applies only once this lakebase's own stream has been current"
 PLANNED = "planned"
 """The `to` of a request to promote that must lose nothing."""
 HANDED_OVER = "writes have ended for a handover: promote the standby, or run `handover --cancel`"
@@ -53,6 +54,13 @@ class StreamStatus(OperatorModel):
     """The number of the last handover that was cancelled."""
     max_loss_ms: int = Field(default=0, exclude_if=lambda value: not value)
     """The `maxLoss` that all computes obey, so that the stream may promise it."""
+    withdrawing_ms: int = Field(default=0, exclude_if=lambda value: not value)
+    """Since when the stream is to promise no limit any more; 0 once the shipper has confirmed that."""
+
+    @property
+    def may_promise(self) -> bool:
+        """Whether a standby may still rely on a `maxLoss`."""
+        return bool(self.max_loss_ms or self.withdrawing_ms) and not self.sealed_by
 
 
 @dataclass(frozen=True)
@@ -146,6 +154,13 @@ class StandbyStatus(OperatorModel):
     """What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase."""
     sealed: SealedState | None = Field(default=None, exclude_if=lambda value: value is None)
     sealed_ms: int = 0
+    is_limit_deferred: bool = Field(default=False, exclude_if=lambda value: not value)
+    """Its own `maxLoss` waits until its own stream has been current, whose bucket may be in the lost region."""
+
+    @property
+    def other_standby(self) -> str:
+        """The UUID in the stream's seal, unless it is this lakebase's."""
+        return self.reach.sealed_by if self.reach is not None and self.reach.sealed_by != self.cluster else ""
 
     @property
     def is_comparison_due(self) -> bool:

@@ -519,7 +519,7 @@ class RemoveMember:
     name: str
     volume: bool
     at_once: bool = False
-    """Give the process no time to shut down. Set only for stray pods, which exist on Kubernetes alone."""
+    """Give the process no time to shut down. Only Kubernetes heeds it: for stray pods, and for a silent shipper."""
 
 
 @dataclass(frozen=True)

@@ -311,13 +311,16 @@ def declare(directory: Directory, declared: LakebaseCluster) -> int:
             # As with `kubectl apply`, a manifest that omits `fenced` does not release a fence.
             spec = declared.spec.model_copy(update={"fenced": known.spec.fenced})
             declared = declared.model_copy(update={"spec": spec})
-        problems = check_change(known.spec, declared.spec)
+        stream = present_status(directory).stream if known.spec.backup not in (None, declared.spec.backup) else None
+        problems = check_change(known.spec, declared.spec, stream=stream)
         if known.spec.bootstrap != declared.spec.bootstrap:
             state = _bootstrap(directory)
             is_made = state.log_created or Job(directory, IMPORT_JOB).failure() is None
             if known.spec.standby is not None:
                 is_made &= present_status(directory).phase != STANDBY_PHASE
-            problems = check_change(known.spec, declared.spec, is_made=is_made, is_declared=state.declared)
+            problems = check_change(
+                known.spec, declared.spec, is_made=is_made, is_declared=state.declared, stream=stream
+            )
         if (known.spec.standby is None) != (declared.spec.standby is None):
             problems = [STANDBY_STAYS]
         elif (old := known.spec.standby) and (new := declared.spec.standby):

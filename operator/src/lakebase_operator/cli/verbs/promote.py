@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.api.stream import PLANNED, STANDBY_PHASE, StandbyStatus
+from lakebase_operator.api.stream import LIMIT_DEFERRED, PLANNED, STANDBY_PHASE, StandbyStatus, StreamReach
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
@@ -27,8 +27,9 @@ def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeo
     status = lakebase.read_status()
     if status.identity is not None or (status.standby is not None and status.standby.seal):
         raise CommandFailed(f"{lakebase.name} was promoted already: see `{lakebase.command('status')}`")
-    state = _ask(lakebase, person, RequestKind.LOOK, timeout, _has_looked).standby
-    assert state is not None, "the standby has just looked"
+    state = _look(lakebase, person, timeout)
+    # If the handover is cancelled meanwhile, commits would be lost that the person was not told of.
+    to = PLANNED if state.reach is not None and state.reach.is_ended else ""
     if not state.seal:
         for line in (*_losses(state), *_logins(lakebase, state)):
             person.tell(line)
@@ -38,14 +39,54 @@ def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeo
             person.confirm(
                 f"Promote {lakebase.name}? The source will never accept writes again once it learns of this."
             )
-        # If the handover is cancelled meanwhile, commits would be lost that the person was not told of.
-        to = PLANNED if state.reach is not None and state.reach.is_ended else ""
-        status = _ask(lakebase, person, RequestKind.PROMOTE, timeout, _serves, to)
-        person.tell(f"promoted: {lakebase.name} accepts writes; {(status.standby or state).seal}")
-        for line in _left_to_do(status):
-            person.tell(line)
-    else:
+            shown, state = state, _look(lakebase, person, timeout)
+            if not state.seal and (why := _what_got_worse(_reach(shown), _reach(state))):
+                raise CommandFailed(f"nothing was changed, since {why}: run `{lakebase.command('promote')}` again")
+    if state.seal:
         person.tell(f"an earlier promotion has succeeded after all: see `{lakebase.command('status')}`")
+        return
+    status = _ask(lakebase, person, RequestKind.PROMOTE, timeout, _serves, to)
+    person.tell(f"promoted: {lakebase.name} accepts writes; {(status.standby or state).seal}")
+    for line in (*_promise(_reach(state), to), *_left_to_do(status)):
+        person.tell(line)
+
+
+def _look(lakebase: Target, person: Person, timeout: float) -> StandbyStatus:
+    """Has the stream read. Raises: CommandFailed, also if an earlier promotion is still under way."""
+    state = lakebase.read_status().standby
+    if state is None or not state.promotion:
+        state = _ask(lakebase, person, RequestKind.LOOK, timeout, _has_looked).standby
+    assert state is not None, "the standby has just looked"
+    if state.promotion:
+        raise CommandFailed(f"an earlier promotion continues in the background: see `{lakebase.command('status')}`")
+    return state
+
+
+def _reach(state: StandbyStatus) -> StreamReach:
+    """Raises: CommandFailed if no promotion can succeed."""
+    if state.look_problem or state.reach is None:
+        raise CommandFailed(f"nothing was changed, since the stream cannot be read: {state.look_problem}")
+    if state.other_standby:
+        raise CommandFailed(f"another standby, {state.other_standby}, has taken over already")
+    return state.reach
+
+
+def _what_got_worse(shown: StreamReach, now: StreamReach) -> str:
+    if now.has_gap and not shown.has_gap:
+        return "the stream has got a gap meanwhile"
+    if shown.max_loss_ms and not now.is_ended and not 0 < now.max_loss_ms <= shown.max_loss_ms:
+        return "the source's maxLoss was raised or removed meanwhile"
+    return ""
+
+
+def _promise(reach: StreamReach, to: str) -> Iterator[str]:
+    """What holds for the source, by the look just before the seal. The seal's own words name a gap."""
+    if to == PLANNED:
+        return
+    if reach.max_loss_ms:
+        yield f"the stream last promised maxLoss: {format_duration(reach.max_loss_ms)}, so the source has stopped committing"
+    else:
+        yield "the stream promised no maxLoss, so the source may commit until it sees the seal"
 
 
 def _has_looked(status: ClusterStatus) -> bool:
@@ -90,10 +131,7 @@ def _ask(
 
 def _losses(state: StandbyStatus) -> Iterator[str]:
     """Raises: CommandFailed if no promotion can succeed."""
-    if state.look_problem or (reach := state.reach) is None:
-        raise CommandFailed(f"nothing was changed, since the stream cannot be read: {state.look_problem}")
-    if reach.sealed_by:
-        raise CommandFailed(f"another standby, {reach.sealed_by}, has taken over already")
+    reach = _reach(state)
     if reach.is_ended and not reach.has_gap:
         yield "the source has handed over: no commit is lost"
         return
@@ -138,6 +176,8 @@ def _logins(lakebase: Target, state: StandbyStatus) -> Iterator[str]:
 def _left_to_do(status: ClusterStatus) -> Iterator[str]:
     if status.standby is not None and status.standby.login_problem:
         yield status.standby.login_problem
+    if status.standby is not None and status.standby.is_limit_deferred:
+        yield LIMIT_DEFERRED
     for condition in (status.reason("EntryFailed"), status.reason("NoBackupYet")):
         if condition is not None:
             yield condition.message

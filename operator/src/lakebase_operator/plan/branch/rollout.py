@@ -37,7 +37,7 @@ from lakebase_operator.plan.core.computes import (
     silent_ms,
 )
 from lakebase_operator.plan.core.draft import Draft, Kind
-from lakebase_operator.plan.core.max_loss import obeyed_limit_ms
+from lakebase_operator.plan.core.max_loss import holds_for_removed_limit, obeyed_limit_ms
 from lakebase_operator.plan.core.postgres_check import (
     has_postgres_to_lose,
     is_trial_without_room,
@@ -97,7 +97,12 @@ def roll_out(draft: Draft, log: Log) -> None:
             else:
                 draft.wait(f"{manifest.name}: restart waits for {why}")
         return
-    if outdated:
+    held = [it for it in outdated if it.name == draft.stored.primary and holds_for_removed_limit(draft)]
+    if held and not open_check(draft):
+        # An outdated member gets no files, so only its restart releases the commits.
+        draft.ensure(held[0])
+        draft.note(restarted_term=draft.stored.term)
+    elif outdated:
         _restart_one(draft, log, outdated)
 
 

@@ -36,7 +36,7 @@ class MemberApplier:
         self._nodes = nodes
         self._api, self._objects, self._owner = parts.writer.api, parts.writer.objects, parts.writer.owner
         self._writer = parts.writer
-        # The node of each abandoned page server. The next pod avoids it: Kubernetes may not know yet that the node is dead.
+        # The node of each abandoned page server or shipper. The next pod avoids it, since it may be dead.
         self._abandoned_nodes: dict[str, str] = {}
 
     async def ensure(self, cluster: Declared, step: EnsureMember) -> None:
@@ -87,7 +87,12 @@ class MemberApplier:
         """Deletes the pod; a repeated step deletes the other objects, which keep the member visible until the pod is gone."""
         name, namespace = step.name, self._owner.namespace
         present = self._pod(name)
-        if present is not None:
+        if step.at_once and name == naming.single(self._owner.name, Role.SHIPPER):
+            # The next pod needs the Service and the certificate, also if this step is repeated.
+            if present is not None:
+                self._abandoned_nodes[name] = node_of(present)
+                await self._writer.delete_pod(present, force=True)
+        elif present is not None:
             # A pod on a node that does not answer would stay in `Terminating` for ever.
             await self._writer.delete_pod(present, force=step.at_once or process_of(present, self._api.now()).abandoned)
         else:

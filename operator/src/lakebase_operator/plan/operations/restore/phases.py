@@ -21,6 +21,7 @@ from lakebase_operator.plan.cluster.upgraded_branch import make_upgraded
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import fails_to_start, is_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
+from lakebase_operator.plan.core.max_loss import successor_lacks_limit
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.seal import has_stream, ships_other_log
 from lakebase_operator.plan.operations.restore.kept_slots import forget_reused_slots, slots_to_keep
@@ -224,6 +225,9 @@ def _finish(draft: Draft, restore: RestoreState) -> None:
         return
     if has_stream(draft) and ships_other_log(draft) and draft.since_ms(restore.phase_started_ms) <= _OLD_SHIPPER_MS_MAX:
         draft.wait("waits for the shipper of the old state to stop", Topic.RESTORE)
+        return
+    if successor_lacks_limit(draft):
+        draft.wait("waits for the new primary to obey backup.maxLoss", Topic.RESTORE)
         return
     end_of_log = left.end_of_log if left is not None else ""
     record, parting = as_record(restore, draft.observed.now_ms), _parting_position(draft, restore)

@@ -46,7 +46,7 @@ def _judge(draft: Draft, state: StandbyStatus) -> tuple[str, str]:
         return "StreamUnreadable", state.look_problem
     if (reach := state.reach) is None:
         return "StreamStarting", "the first look at the stream is under way"
-    if reach.sealed_by and not state.seal:
+    if state.other_standby and not state.seal:
         return "OtherStandbyPromoted", f"the lakebase {reach.sealed_by} has taken over"
     if state.verification_problem:
         return "StreamUnsound", state.verification_problem

@@ -2,9 +2,16 @@
 
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus, Condition
-from lakebase_operator.api.stream import HANDED_OVER, STREAMING, HandoverPhase, ShipperReport, sealed_text
+from lakebase_operator.api.stream import (
+    HANDED_OVER,
+    LIMIT_DEFERRED,
+    STREAMING,
+    HandoverPhase,
+    ShipperReport,
+    sealed_text,
+)
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
-from lakebase_operator.plan.core.max_loss import obeyed_limit_ms, why_commits_wait
+from lakebase_operator.plan.core.max_loss import is_limit_deferred, obeyed_limit_ms, why_commits_wait
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.core.seal import SILENT_MS_MAX, shipper_report
@@ -54,6 +61,8 @@ def _judge_with_limit(draft: Draft) -> tuple[str, str]:
     if why := why_commits_wait(draft):
         return "CommitsHeld", why
     (reason, text), report, limit_ms = _judge(draft), shipper_report(draft), obeyed_limit_ms(draft)
+    if is_limit_deferred(draft) and reason and not text.startswith(LIMIT_DEFERRED):
+        return ("MaxLossPending", LIMIT_DEFERRED) if reason == _CURRENT else (reason, f"{LIMIT_DEFERRED}: {text}")
     if reason == _CURRENT and report is not None and report.max_loss_ms != limit_ms:
         promised = format_duration(report.max_loss_ms) if report.max_loss_ms else "no limit"
         return "MaxLossPending", f"the stream still promises {promised} to a standby"

@@ -132,8 +132,8 @@ def _obstacle(draft: Draft, state: StandbyStatus, request: Request) -> str:
         return request.mistake or "the request's id must be a UUID"
     if request.asked_ms < draft.observed.now_ms - REQUEST_MS_MAX:
         return "the request is older than five minutes: ask again"
-    if state.reach is not None and state.reach.sealed_by:
-        return f"another standby, {state.reach.sealed_by}, has taken over already"
+    if state.other_standby:
+        return f"another standby, {state.other_standby}, has taken over already"
     if draft.observed.identity_hint or draft.observed.members:
         return "data of an earlier lakebase with this name is still here: give the standby another name"
     return ""
@@ -216,7 +216,9 @@ def _sealed_state(message: str) -> SealedState | None:
 
 
 def _sealed(draft: Draft, state: StandbyStatus, seal: str) -> StandbyStatus:
-    state = state.but(seal=seal, promotion="", sealed_ms=draft.observed.now_ms)
+    # A lakebase that has data has only lost its status, and its own stream may promise the limit already.
+    is_deferred = bool(draft.spec.backup and draft.spec.backup.max_loss) and not draft.observed.identity_hint
+    state = state.but(seal=seal, promotion="", sealed_ms=draft.observed.now_ms, is_limit_deferred=is_deferred)
     draft.grant(standby=state)
     draft.event("Promoted", f"this lakebase takes over: {seal}")
     return state
