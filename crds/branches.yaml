@@ -110,6 +110,42 @@ spec:
                       rule: '!(''wal_level'' in self) || self[''wal_level''] != ''minimal'''
                     - message: 'synchronous_standby_names: leave it out, the safekeepers are the synchronous copies'
                       rule: '!(''synchronous_standby_names'' in self) || self[''synchronous_standby_names''] == '''''
+                    - message: 'ssl is set by Lakebase (TLS is always offered): leave it out, your value has no effect'
+                      optionalOldSelf: true
+                      rule: '!(''ssl'' in self) || (oldSelf.hasValue() && ''ssl'' in oldSelf.value()) || self[''ssl''] in [''1'', ''ON'',
+                        ''On'', ''TRUE'', ''True'', ''YES'', ''Yes'', ''on'', ''true'', ''yes'']'
+                    - message: 'ssl_ca_file is set by Lakebase (the operator issues the certificates; see services.hostnames and certificateAuthority):
+                        leave it out, your value has no effect'
+                      optionalOldSelf: true
+                      rule: '!(''ssl_ca_file'' in self) || (oldSelf.hasValue() && ''ssl_ca_file'' in oldSelf.value()) || self[''ssl_ca_file'']
+                        in [''/ETC/LAKEBASE-TLS/CA.CRT'', ''/Etc/Lakebase-Tls/Ca.Crt'', ''/etc/lakebase-tls/ca.crt'']'
+                    - message: 'ssl_cert_file is set by Lakebase (the operator issues the certificates; see services.hostnames and certificateAuthority):
+                        leave it out, your value has no effect'
+                      optionalOldSelf: true
+                      rule: '!(''ssl_cert_file'' in self) || (oldSelf.hasValue() && ''ssl_cert_file'' in oldSelf.value()) || self[''ssl_cert_file'']
+                        in [''/ETC/LAKEBASE-TLS/TLS.CRT'', ''/Etc/Lakebase-Tls/Tls.Crt'', ''/etc/lakebase-tls/tls.crt'']'
+                    - message: 'ssl_key_file is set by Lakebase (the operator issues the certificates; see services.hostnames and certificateAuthority):
+                        leave it out, your value has no effect'
+                      optionalOldSelf: true
+                      rule: '!(''ssl_key_file'' in self) || (oldSelf.hasValue() && ''ssl_key_file'' in oldSelf.value()) || self[''ssl_key_file'']
+                        in [''/ETC/LAKEBASE-TLS/TLS.KEY'', ''/Etc/Lakebase-Tls/Tls.Key'', ''/etc/lakebase-tls/tls.key'']'
+                    - message: 'recovery_min_apply_delay is set by Lakebase (a failover would wait for the delay; use the history):
+                        leave it out, your value has no effect'
+                      optionalOldSelf: true
+                      rule: '!(''recovery_min_apply_delay'' in self) || (oldSelf.hasValue() && ''recovery_min_apply_delay'' in oldSelf.value())
+                        || self[''recovery_min_apply_delay''] in [''0'', ''0MIN'', ''0MS'', ''0Min'', ''0Ms'', ''0S'', ''0min'', ''0ms'',
+                        ''0s'']'
+                    - message: 'sync_replication_slots is set by Lakebase (logical slots survive a failover without it): leave it out,
+                        your value has no effect'
+                      optionalOldSelf: true
+                      rule: '!(''sync_replication_slots'' in self) || (oldSelf.hasValue() && ''sync_replication_slots'' in oldSelf.value())
+                        || self[''sync_replication_slots''] in [''0'', ''FALSE'', ''False'', ''NO'', ''No'', ''OFF'', ''Off'', ''false'',
+                        ''no'', ''off'']'
+                    - message: 'synchronized_standby_slots is set by Lakebase (logical slots survive a failover without it): leave it
+                        out, your value has no effect'
+                      optionalOldSelf: true
+                      rule: '!(''synchronized_standby_slots'' in self) || (oldSelf.hasValue() && ''synchronized_standby_slots'' in oldSelf.value())
+                        || self[''synchronized_standby_slots''] in ['''']'
                 type: object
               compute:
                 description: 'The computes of a branch: one primary, its read replicas, and spares.'
@@ -173,6 +209,87 @@ spec:
                               rule: type(self) != int || self >= 1000000
                         type: object
                     type: object
+                  autoscale:
+                    description: 'Unset: the lakebase''s ranges, unless the branch has `resources`. A branch follows its own load.'
+                    properties:
+                      cpu:
+                        description: The least and the most CPU that a compute requests.
+                        properties:
+                          min:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          max:
+                            description: Also the container's limit.
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                        required:
+                        - min
+                        - max
+                        type: object
+                      memory:
+                        description: The least and the most memory that a compute requests.
+                        properties:
+                          min:
+                            description: A quarter of it is the default of `shared_buffers`, if that is more than 128MB.
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                          max:
+                            description: Also the container's limit.
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        required:
+                        - min
+                        - max
+                        type: object
+                      shrinkAfter:
+                        description: How long the load must stay lower before a request falls, and how long a page that was read counts
+                          as needed.
+                        maxLength: 64
+                        minLength: 1
+                        pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?)
+                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                        type: string
+                        x-kubernetes-validations:
+                        - message: write 10s to 1d
+                          rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                            ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 +
+                            double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                            ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >=
+                            10000 && int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                            ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 +
+                            double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                            ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <=
+                            86400000
+                        default: 10min
+                    type: object
+                    x-kubernetes-validations:
+                    - message: write cpu, memory or both, each with min and max
+                      rule: has(self.cpu) || has(self.memory)
                 type: object
               pageServers:
                 description: The page servers of a branch.
@@ -407,6 +524,11 @@ spec:
                       description: The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion
                         causes no restart.
                       type: boolean
+                    drainsSinceMs:
+                      type: integer
+                      description: Since this Unix time in milliseconds, the replica gets no new clients. It is removed when its sessions
+                        have ended.
+                      format: int64
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
@@ -795,7 +917,7 @@ spec:
                   description: What became of a declared role or database.
                   properties:
                     entry:
-                      description: '`role NAME` or `database NAME`.'
+                      description: '`role NAME`, `database NAME` or `Database NAMESPACE/NAME`.'
                       type: string
                     digest:
                       description: Digest of the entry that was applied last. Empty while a change is being applied.
@@ -811,6 +933,10 @@ spec:
                     passwordVersion:
                       description: The version of the Secret or file that was applied last. It is not derived from the password.
                       type: string
+                    keepsPassword:
+                      description: A promotion has found this version unconfirmed, so it does not replace the password that the role
+                        has.
+                      type: boolean
                     problem:
                       type: string
                     failures:
@@ -824,7 +950,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
-                description: Only with `spec.roles`, `spec.databases` or `spec.pooler`.
+                description: Only with `spec.roles`, `spec.databases`, `spec.pooler` or a `Database`.
               observedGeneration:
                 type: integer
                 format: int64
@@ -874,6 +1000,45 @@ spec:
               shardsNote:
                 description: Why `autoscale` does or does not change the shards, or why `pageServers.shards` is ignored.
                 type: string
+              computeSize:
+                description: Only with `spec.compute.autoscale`, while the lakebase is awake.
+                properties:
+                  cpu:
+                    description: What each compute requests of one resource.
+                    properties:
+                      quantity:
+                        type: string
+                      why:
+                        description: The cause of the last change.
+                        type: string
+                      hasGrown:
+                        description: That change was a rise, so the request stays for `shrinkAfter` at least.
+                        type: boolean
+                      sinceMs:
+                        description: Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  memory:
+                    description: What each compute requests of one resource.
+                    properties:
+                      quantity:
+                        type: string
+                      why:
+                        description: The cause of the last change.
+                        type: string
+                      hasGrown:
+                        description: That change was a rise, so the request stays for `shrinkAfter` at least.
+                        type: boolean
+                      sinceMs:
+                        description: Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               lastRequest:
                 description: Identifier of the last request that was accepted or refused.
                 type: string
@@ -891,7 +1056,7 @@ spec:
                 description: 'With `PagesAheadOfLog`: the end of the safekeepers'' WAL. An export as of this position has every commit.'
                 type: string
               conditions:
-                description: The health of the lakebase, for `kubectl wait`.
+                description: The health of the resource, for `kubectl wait`.
                 type: array
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys:
@@ -982,6 +1147,9 @@ spec:
                 description: Number of read replicas that serve queries; for the `scale` subresource.
                 type: integer
                 format: int64
+              selector:
+                type: string
+                description: 'On Kubernetes: selects the pods of these replicas, for autoscalers.'
               waiting:
                 items:
                   type: string
@@ -1008,6 +1176,80 @@ spec:
                 type: array
                 description: Changes of the manifest that have not taken effect yet, by member. Absent if an older operator wrote the
                   status.
+              maintenance:
+                description: Only with `spec.maintenance` or the chart's `rollouts.atOnce`, and during `restart`.
+                properties:
+                  held:
+                    description: Absent in a Branch, which follows its lakebase.
+                    properties:
+                      engineImage:
+                        type: string
+                      spec:
+                        description: Only with `spec.maintenance`.
+                        properties:
+                          postgresImage:
+                            type: string
+                          poolerImage:
+                            type: string
+                          parameters:
+                            additionalProperties:
+                              type: string
+                            description: Those that need a restart.
+                            type: object
+                          computeResources:
+                            description: '`resources` and `autoscale`. They count only while parameters wait, which may not fit into
+                              less memory.'
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                          overlay:
+                            type: object
+                            description: Absent if it is too large for the status; it then does not wait.
+                            x-kubernetes-preserve-unknown-fields: true
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  requested:
+                    description: Identifies a `restart` that has not begun.
+                    type: string
+                  waiting:
+                    description: The changes that wait.
+                    items:
+                      type: string
+                    type: array
+                  waitsFor:
+                    description: What they wait for.
+                    type: string
+                  until:
+                    description: When the window opens, in UTC, if they wait for that.
+                    type: string
+                  wantsTurn:
+                    description: Only the chart's `rollouts.atOnce` holds the new engine image back.
+                    type: boolean
+                  rollout:
+                    description: Restarts that have begun. They go on after the window has closed.
+                    properties:
+                      engineImage:
+                        description: Set if the rollout brings a new engine image, and so counts towards the chart's `rollouts.atOnce`.
+                        type: string
+                      mark:
+                        description: Identifies the `restart` that is carried out, if any.
+                        type: string
+                      remaining:
+                        type: integer
+                        description: The least number of members so far that were not as declared.
+                        format: int64
+                      progressMs:
+                        description: When that number last fell, as Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                      problem:
+                        description: Why the rollout counts as failed. The operator keeps trying.
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               volumes:
                 description: 'On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can
                   be corrected.'
@@ -1420,6 +1662,14 @@ spec:
                     description: The number of the last handover that was cancelled.
                     type: integer
                     format: int64
+                  maxLossMs:
+                    description: The `maxLoss` that all computes obey, so that the stream may promise it.
+                    type: integer
+                    format: int64
+                  withdrawingMs:
+                    description: Since when the stream is to promise no limit any more; 0 once the shipper has confirmed that.
+                    type: integer
+                    format: int64
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               standby:
@@ -1457,6 +1707,10 @@ spec:
                         type: boolean
                       sealedBy:
                         type: string
+                      maxLossMs:
+                        description: The source acknowledges no commit later than this behind the stream; 0 if it has no `maxLoss`.
+                        type: integer
+                        format: int64
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   verificationMs:
@@ -1464,6 +1718,17 @@ spec:
                     type: integer
                     format: int64
                   verificationProblem:
+                    type: string
+                  isVerificationDue:
+                    type: boolean
+                  comparedMs:
+                    description: '`looked_ms` of the last look after which the logins were compared with the source''s; 0 before the
+                      first verification.'
+                    type: integer
+                    format: int64
+                  loginProblem:
+                    description: 'How the logins differ from the source''s. After the promotion: what it found for the owner and the
+                      superuser.'
                     type: string
                   cluster:
                     description: The UUID that this lakebase gets, chosen at the first request to promote it.
@@ -1479,6 +1744,23 @@ spec:
                   seal:
                     description: What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase.
                     type: string
+                  sealed:
+                    description: What a promotion has reported, and therefore restores.
+                    properties:
+                      backup:
+                        type: integer
+                        format: int64
+                      lastObject:
+                        type: integer
+                        format: int64
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  sealedMs:
+                    type: integer
+                    format: int64
+                  isLimitDeferred:
+                    description: Its own `maxLoss` waits until its own stream has been current, whose bucket may be in the lost region.
+                    type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               borrowing:
@@ -1704,6 +1986,11 @@ spec:
                               description: The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion
                                 causes no restart.
                               type: boolean
+                            drainsSinceMs:
+                              type: integer
+                              description: Since this Unix time in milliseconds, the replica gets no new clients. It is removed when
+                                its sessions have ended.
+                              format: int64
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array
@@ -2096,7 +2383,7 @@ spec:
                           description: What became of a declared role or database.
                           properties:
                             entry:
-                              description: '`role NAME` or `database NAME`.'
+                              description: '`role NAME`, `database NAME` or `Database NAMESPACE/NAME`.'
                               type: string
                             digest:
                               description: Digest of the entry that was applied last. Empty while a change is being applied.
@@ -2113,6 +2400,10 @@ spec:
                             passwordVersion:
                               description: The version of the Secret or file that was applied last. It is not derived from the password.
                               type: string
+                            keepsPassword:
+                              description: A promotion has found this version unconfirmed, so it does not replace the password that
+                                the role has.
+                              type: boolean
                             problem:
                               type: string
                             failures:
@@ -2126,7 +2417,7 @@ spec:
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array
-                        description: Only with `spec.roles`, `spec.databases` or `spec.pooler`.
+                        description: Only with `spec.roles`, `spec.databases`, `spec.pooler` or a `Database`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   upgrade:
@@ -2425,3 +2716,4 @@ spec:
       scale:
         specReplicasPath: .spec.compute.replicas
         statusReplicasPath: .status.replicas
+        labelSelectorPath: .status.selector
