@@ -12,7 +12,7 @@ from kubernetes.aio.client import Configuration
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.kubeconfig import Access
-from lakebase_operator.platform.kubernetes.watch_cache import METADATA_KINDS, Objects, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import BUDGET, METADATA_KINDS, Objects, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, served
 
@@ -32,15 +32,47 @@ def known(kind: str, **parts: object) -> Object | None:
     return objects.get(kind, "shop", "demo-app")
 
 
-@pytest.mark.parametrize("kind", METADATA_KINDS)
+@pytest.mark.parametrize("kind", [kind for kind in METADATA_KINDS if kind != BUDGET])
 def test_only_metadata_is_cached_for_secrets_and_similar_kinds(kind: str) -> None:
-    """The watch asks only for metadata, but the response to a write contains the whole object."""
+    """The watch of Secrets asks only for metadata, but the response to a write contains the whole object."""
     found = known(kind, data={"password": "c2VjcmV0"})
 
     assert found == {
         "kind": kind,
         "metadata": {"name": "demo-app", "namespace": "shop", "uid": "u", "resourceVersion": "7"},
     }
+
+
+def test_a_budget_is_fetched_whole_and_cached_with_its_selector() -> None:
+    """The computes' budget steps aside for a user's that selects the same pods. A list or watch of metadata has no selector."""
+    api, path = ApiInMemory(), "/apis/policy/v1/namespaces/shop/poddisruptionbudgets"
+    selector = {"matchLabels": {"team": "shop"}}
+    api.write(f"{path}/own", {"metadata": {"name": "own", "namespace": "shop"}, "spec": {"selector": selector}})
+    accepted, is_watched = list[str](), asyncio.Event()
+
+    async def answer(request: web.BaseRequest) -> web.StreamResponse:
+        if request.path == path:
+            accepted.append(request.headers.get("Accept", ""))
+            if "watch" in request.query:
+                is_watched.set()
+        return await api.answer(request)
+
+    async def whole() -> Object | None:
+        async with served(answer) as access:
+            client = Api(access)
+            objects = Objects(client, ["shop"], lambda found, is_gone: None)
+            watching = asyncio.create_task(objects.run())
+            await asyncio.wait_for(is_watched.wait(), 10)
+            watching.cancel()
+            await asyncio.wait({watching})
+            await client.close()
+            return objects.get(BUDGET, "shop", "own")
+
+    found = asyncio.run(whole())
+
+    assert found is not None
+    assert found == {"kind": BUDGET, "metadata": metadata(found), "selector": selector}
+    assert ["PartialObjectMetadata" in each for each in accepted] == [False, False]
 
 
 def test_pods_are_cached_without_managed_fields() -> None:

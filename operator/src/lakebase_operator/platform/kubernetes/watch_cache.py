@@ -30,7 +30,9 @@ KINDS = ("Pod", "PersistentVolumeClaim", "Service", "EndpointSlice", "Safekeeper
 BUDGET = "PodDisruptionBudget"
 """Those of users are cached, too, under the owner "". Each has its `selector` beside its metadata."""
 METADATA_KINDS = ("ConfigMap", "Secret", BUDGET, "NetworkPolicy")
-"""Only metadata is cached for these kinds: enough to know that an object exists, its hash, and whether it was edited."""
+"""Only metadata is cached for these kinds, and a budget's selector: enough to know that an object exists, its hash, and whether
+it was edited. All but Secrets are fetched whole.
+"""
 _SECRETS = "Secret"
 """The API server is asked only for the metadata of Secrets, so keys and passwords never reach the cache."""
 _OF_USERS = {BRANCH: "Branches", DATABASE: "Databases"}
