@@ -46,7 +46,6 @@ NO_ROW_IN_ENGINE = {
     "io_uring is forbidden or absent here; using ordinary I/O, which costs more CPU per commit",
     "io_uring is forbidden or absent here; using ordinary I/O, which costs more CPU per page",
     "layer file cannot be removed",
-    "maxLoss stays as it is: ",
     "no WAL from a safekeeper",
     "no random number can be had",
     "no replica can start before the next checkpoint",
@@ -68,7 +67,6 @@ NO_ROW_IN_ENGINE = {
     "this writer is fenced by its agent: the process ends",
 }
 NO_ROW_IN_OPERATOR = {
-    "Databases are not applied: …",
     "a request to cancel a statement does not reach …: …",
     "changed passwords of declared roles go unnoticed: …",
     "event …: not posted: …",
