@@ -169,10 +169,11 @@ impl Backups {
                 }
                 error => error,
             })?;
-            let forgotten = self.numbers_before(FORGOTTEN)?;
+            let names = self.list(RECORDS)?;
+            let forgotten = numbers_among(&names, FORGOTTEN);
             // A slow process may have written this number again after its removal. Then there is a higher one.
             if let Some(mut record) = record
-                && self.numbers()?.pop() == Some(number)
+                && numbers_among(&names, "").pop() == Some(number)
             {
                 record.kept.retain(|backup| backup.number == number || !forgotten.contains(&backup.number));
                 return Ok(Some(record));
@@ -215,8 +216,7 @@ impl Backups {
 
     /// The numbers in the names among the records that end with `suffix`, ascending.
     pub(crate) fn numbers_before(&self, suffix: &str) -> Result<Vec<u64>, BackupError> {
-        let number = |text: &str| u64::from_str_radix(text, 16).ok().filter(|n| text == format!("{n:016x}"));
-        Ok(self.list::<String>(RECORDS)?.keys().filter_map(|name| number(name.strip_suffix(suffix)?)).collect())
+        Ok(numbers_among(&self.list(RECORDS)?, suffix))
     }
 
     /// The objects of a directory with their lengths. Names that are no `T` are left alone.
@@ -253,4 +253,9 @@ impl Backups {
     fn bad_record(&self, key: &str, cause: String) -> BackupError {
         BackupError::Record { object: self.storage.url_of(key), cause }
     }
+}
+
+fn numbers_among(names: &BTreeMap<String, u64>, suffix: &str) -> Vec<u64> {
+    let number = |text: &str| u64::from_str_radix(text, 16).ok().filter(|n| text == format!("{n:016x}"));
+    names.keys().filter_map(|name| number(name.strip_suffix(suffix)?)).collect()
 }
