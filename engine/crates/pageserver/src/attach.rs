@@ -10,6 +10,7 @@ use std::{
 };
 
 use layers::{Edit, KeyKind, LayerId, LayerMap, Manifest};
+use pgformat::PAGE_BYTES;
 use remote_storage::{ClaimNonce, RemoteStorage, ShardError, ShardOwner, ShardStore};
 use shard::Ingest;
 use shardstore::{Answer, Attach, AttachError, Attaching, ShardMachine, Span, Standing, Start};
@@ -46,6 +47,9 @@ const PARENTS_PATIENCE: Duration = Duration::from_secs(10);
 /// A new branch reads a few blocks of every layer to start. Fetching whole layers beside that would make the start grow with the
 /// database, so it waits this long.
 const FIRST_START: Duration = Duration::from_secs(2);
+
+/// Blocks between the lengths that a new branch reads along with them: enough for the catalogs of four databases.
+const SPARE_BLOCKS_MAX: u64 = 4096;
 
 /// Takes the shard over. Waits as long as object storage or the safekeepers do not answer.
 ///
@@ -125,7 +129,8 @@ pub async fn attach(
         layers = owner.state.borrow().needed_layers(owner.lookup.attached_at()).map(|layer| layer.id).collect();
     }
     load_indexes(&owner, layers.into_iter().collect()).await?;
-    load_ingest(&owner).await?;
+    let spare_blocks = if is_new_branch { SPARE_BLOCKS_MAX.min(block_bytes / PAGE_BYTES as u64) } else { 0 };
+    load_ingest(&owner, spare_blocks).await?;
     let standing = owner.storage.machine().standing();
     if standing != Standing::Joining {
         kept_files::load(&owner).await?;
@@ -276,7 +281,7 @@ async fn load_indexes(owner: &Owner, layers: Vec<LayerId>) -> Result<(), StartEr
 }
 
 /// Loads lengths and metadata as of the end of the manifest. Leaves out values in lost layers; reads that need them fail.
-async fn load_ingest(owner: &Owner) -> Result<(), StartError> {
+async fn load_ingest(owner: &Owner, mut spare_blocks: u64) -> Result<(), StartError> {
     let lsn = owner.lookup.attached_at();
     let ingest = RefCell::new(Ingest::new(owner.striping, owner.range()));
     let can_go_on = Cell::new(true);
@@ -286,6 +291,7 @@ async fn load_ingest(owner: &Owner) -> Result<(), StartError> {
         }
         let keys = until_read(owner, || owner.lookup.keys_at(lsn, wanted, true)).await?.unwrap_or_default();
         for some in keys.chunks(VALUES_AT_A_TIME) {
+            owner.lookup.prefetch_scattered(some, lsn, &mut spare_blocks).await;
             let loads = some.iter().map(|key| async {
                 let value = until_read(owner, || owner.lookup.value(*key, lsn)).await?;
                 // The lost layer may hold changes of the length up to its end.

@@ -5,6 +5,7 @@
 
 pub mod commit_records;
 pub mod commit_times;
+mod scattered;
 pub mod transactions;
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
