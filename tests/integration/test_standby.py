@@ -50,8 +50,8 @@ def test_standby_has_all_commits_up_to_the_reported_moment_and_the_source_fences
         east.up()
         east.wait_status("the fence", lambda status: status.holds("Fenced"))
         assert "has taken over" in east.command("fence", "--release", check=False).stderr
-        with pytest.raises(psycopg.OperationalError, match="fenced"):
-            psycopg.connect(dsn)
+        # The forwarder learns the reason a moment after the status has it.
+        wait_for("the fence in the refusal", lambda: "fenced" in _refusal(dsn))
 
 
 @pytest.mark.soak
@@ -118,3 +118,9 @@ def test_planned_moves_there_and_back_under_load_lose_nothing(tmp_path: Path) ->
                 source.command("down")
         with third.connect() as connection:
             assert inserters.ids() <= stored_ids(connection)
+
+
+def _refusal(dsn: str) -> str:
+    with pytest.raises(psycopg.OperationalError) as refused:
+        psycopg.connect(dsn)
+    return str(refused.value)
