@@ -8,10 +8,12 @@ import yaml
 
 from lakebase_operator.api.compute_size import millicores
 from lakebase_testing.kubernetes import Document, Lakebase, Namespace, client_pod, control_plane, kubectl, sql, wait_for
+from lakebase_testing.waiting import hold
 
 AUTOSCALE = {"cpu": {"min": "50m", "max": "400m"}, "shrinkAfter": "10s"}
 CALM, BUSY = 200, 283
 """An idle compute requests at most the first, a busy one at least the second. The operator's calls may exceed `min`."""
+_START_SECONDS = 20
 
 # One psql, so one session: it ends with the first error. If the table says so, each statement works for a second.
 _SESSION = r"""
@@ -36,19 +38,19 @@ def requested(lakebase: Lakebase) -> int:
     return millicores(lakebase.namespace.kubectl("get", "pod", "demo-0", "-o", path))
 
 
-def free_on(node: str) -> int:
-    """Returns the thousandths of a processor that no pod of a node has requested."""
-    chosen = f"--field-selector=spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed"
+def room_on(node: str) -> int:
+    """Returns the thousandths of a processor that the other pods of a node leave to the primary, whose request may be moving."""
+    chosen = f"--field-selector=spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed,metadata.name!=demo-0"
     used = kubectl("get", "pods", "-A", chosen, "-o", "jsonpath={.items[*].spec.containers[*].resources.requests.cpu}")
     whole = kubectl("get", "node", node, "-o", "jsonpath={.status.allocatable.cpu}")
     return millicores(whole) - sum(map(millicores, used.split()))
 
 
 def fill(namespace: Namespace, node: str) -> None:
-    """Starts a pod that requests all but 10m of what is free on a node."""
+    """Starts a pod that leaves room on a node only for an idle primary."""
     pod = client_pod("placeholder", "sleep infinity", node)
     [container] = cast("dict[str, list[Document]]", pod["spec"])["containers"]
-    container["resources"] = {"requests": {"cpu": f"{free_on(node) - 10}m"}}
+    container["resources"] = {"requests": {"cpu": f"{room_on(node) - CALM}m"}}
     namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(pod))
     namespace.kubectl("wait", "pod/placeholder", "--for=condition=Ready", "--timeout=60s")
 
@@ -78,6 +80,8 @@ def test_session_survives_growing_shrinking_and_a_full_node(namespace: Namespace
 
     wait_for("the session works", answers, 60)
     before = life()
+    # The processor time of the start raises the request, too, but only with the next readings.
+    hold(_START_SECONDS)
     wait_for("the start is over", lambda: requested(lakebase) <= CALM, 120, tell)
 
     small, began = requested(lakebase), switch_load(is_on=True)
