@@ -289,7 +289,8 @@ pub fn remove_stale_socket(directory: &Path, port: u16, pgdata: &Path) -> Result
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(at(&lock)(error)),
     };
-    if text.lines().nth(1).map(Path::new) != Some(pgdata) {
+    // An empty file is that of a PostgreSQL that was killed between creating and writing it. No later one would start.
+    if !text.is_empty() && text.lines().nth(1).map(Path::new) != Some(pgdata) {
         return Ok(());
     }
     for path in [directory.join(format!(".s.PGSQL.{port}")), lock] {
@@ -397,6 +398,9 @@ mod tests {
         write("/a/pgdata");
         remove_stale_socket(&directory, 5432, Path::new("/a/pgdata")).expect("removed");
         assert!(!lock.exists() && !socket.exists());
+        fs::write(&lock, "").expect("written");
+        remove_stale_socket(&directory, 5432, Path::new("/a/pgdata")).expect("removed");
+        assert!(!lock.exists());
         fs::remove_dir_all(directory).expect("removed");
     }
 }
