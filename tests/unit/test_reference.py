@@ -40,7 +40,7 @@ def test_committed_reference_is_up_to_date(written: dict[str, str]) -> None:
         ("custom-resources.md", "| `lakehouse.every` | [duration](times.md#durations), 1s to 1h |"),
         ("custom-resources.md", "| `objectStorage.url` | text | required |"),
         ("chart.md", "| `images.pullPolicy` | `Always`, `IfNotPresent`, `Never` | `IfNotPresent` |"),
-        ("commands.md", "| `-f, --file FILE` | manifest: a LakebaseCluster, Branches, or both |"),
+        ("commands.md", "| `-f, --file FILE` | manifest: a LakebaseCluster, Branches, Databases, or several |"),
         ("commands.md", "| `--dir D` | **Local only.** directory of the lakebase (.lakebase) |"),
         ("commands.md", "**On Kubernetes:** Open psql as the superuser."),
         ("commands.md", "Usage: `lakebase export DIR`."),

@@ -7,10 +7,12 @@ from pathlib import Path
 import pytest
 
 from control_plane import observations
+from control_plane.clusters import demo
 from control_plane.observations import NOW_MS
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification, Runs
 from lakebase_operator.api.branch_status import History, Origin
 from lakebase_operator.api.client_status import SleepPhase, SleepState
+from lakebase_operator.api.maintenance import MaintenanceStatus
 from lakebase_operator.api.status import Condition
 from lakebase_operator.api.survival import Survives
 from lakebase_operator.cli.views.summary import summary_text
@@ -55,6 +57,25 @@ def shown(situation: Situation) -> str:
 def test_healthy() -> None:
     """No term, position or condition is shown."""
     assert shown(seen()) == f"demo is healthy   PostgreSQL 18.6, 4.1 GiB, 12 connections\n{ROWS}"
+
+
+def test_the_window_is_also_shown_in_its_own_zone() -> None:
+    """There it may open on another day than in UTC."""
+    until = "2027-01-08T23:30:00Z"
+    waits = MaintenanceStatus(waiting=("jit", "overlay", "the computes' size"), waits_for=until, until=until)
+    spec = demo(maintenance={"window": "30 0 * * SAT", "timeZone": "Europe/Berlin"}).spec
+
+    text = shown(replace(seen(maintenance=waits), spec=spec))
+
+    assert f"jit, overlay and the computes' size wait for {until} (Sat 00:30 in Europe/Berlin)\n" in text
+
+
+@pytest.mark.parametrize("has_port", [False, True])
+def test_the_pooler_for_reads_has_its_address(has_port: bool) -> None:
+    """It differs from the pooler's only in the port."""
+    situation = replace(seen(), spec=demo(pooler={"readOnly": has_port}).spec, access=access_to("demo", "ns", ""))
+
+    assert ("  read pooler postgresql://app@demo-pooler.ns:5433/app\n" in shown(situation)) is has_port
 
 
 def test_asleep() -> None:

@@ -8,6 +8,7 @@ from typing import cast
 
 import pytest
 
+from control_plane.clusters import demo
 from control_plane.scenes import ready, status_of, until
 from lakebase_operator import naming
 from lakebase_operator.api.maintenance import NOW
@@ -16,7 +17,7 @@ from lakebase_operator.cli import commands_and_options
 from lakebase_operator.cli.local.up import declare
 from lakebase_operator.cli.parsing import Program, Verb
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.users import find_user
+from lakebase_operator.cli.users import OtherLogins, find_user
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import Object
@@ -153,6 +154,8 @@ def test_restart_returns_once_it_is_set_for_the_window(scene: Scene) -> None:
 
     assert re.search(r"a restart waits for the window\. `.*restart.* --now` does not wait", shown)
     assert (scene.request().kind, scene.request().to, scene.seconds) == (RequestKind.RESTART, "", 1)
+    # Regression: it said that no request is pending.
+    assert "accepted the restart, which waits for the window" in scene.type("cancel", expected=1)
 
 
 def test_restart_now_waits_for_the_last_member(scene: Scene) -> None:
@@ -299,6 +302,26 @@ def test_dsn_has_the_password_and_the_database_of_a_role(scene: Scene) -> None:
     with pytest.raises(CommandFailed, match="not applied to a branch"):
         find_user(MANIFEST.spec, "clerk", is_branch=True)
     assert "one of app, clerk" in scene.type("dsn", "--user postgres", 1)
+
+
+def test_dsn_says_where_the_login_of_a_tenant_is(scene: Scene) -> None:
+    """Regression: it advised to declare the role, which would clash with the Database."""
+    file = scene.directory.secrets / "databases" / "orders.json"
+    file.parent.mkdir()
+    file.write_text('{"dbname": "orders", "password": "x"}')
+    scene.write(entries=[{"entry": "Database team-a/orders"}])
+
+    place = str(file) if scene.is_local else "the Secret orders-database of the namespace team-a"
+    assert place in scene.type("dsn", "--user orders", 1)
+    assert "add a role" in scene.type("dsn", "--user other", 1)
+
+
+def test_a_role_with_a_certificate_is_not_advised_to_get_a_password() -> None:
+    """A manifest with both is refused."""
+    spec = demo(roles=[{"name": "my_shop", "login": True, "clientCertificate": True}]).spec
+
+    with pytest.raises(CommandFailed, match=r"client certificate, which is in <my\.shop>"):
+        find_user(spec, "my_shop", is_branch=False, others=OtherLogins("<{}>".format, lambda _: ""))
 
 
 def test_status_and_psql_find_the_primary(scene: Scene) -> None:

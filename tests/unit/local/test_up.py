@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from control_plane.clusters import demo
-from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.maintenance import MaintenanceStatus
+from lakebase_operator.api.status import ClusterStatus, Condition
 from lakebase_operator.api.stream import StandbyStatus
 from lakebase_operator.cli.local.up import (
     OPERATOR,
@@ -82,6 +83,21 @@ def test_a_command_to_copy_works_with_a_blank_in_the_path(tmp_path: Path, capsys
     print_how_to_connect(Directory(tmp_path / "my lakebase"))
 
     assert f"local dsn --dir '{tmp_path}/my lakebase')" in capsys.readouterr().out
+
+
+def test_up_says_what_is_not_in_force(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Regression: only `status` told of a change that waits, and of an overridden setting."""
+    directory = Directory(tmp_path / "d")
+    directory.create(Settings("demo", Engine("", "", "", ""), ""))
+    overridden = Condition.of("SettingsApplied", False, "SettingsOverridden", "wal_log_hints stays on")
+    waits = MaintenanceStatus(waiting=("max_connections",), waits_for="the window")
+    status = ClusterStatus(conditions=(overridden,), maintenance=waits)
+    directory.status.replace(0, status.model_dump(mode="json", by_alias=True))
+
+    print_how_to_connect(directory)
+
+    printed = capsys.readouterr().out
+    assert "  warning: wal_log_hints stays on (SettingsOverridden)\n  max_connections waits for the window\n" in printed
 
 
 def test_only_ends_since_the_command_began_count(tmp_path: Path) -> None:

@@ -73,6 +73,7 @@ def test_the_window_follows_the_local_clock(now: str, opens: str) -> None:
         ({"window": "continuous"}, "write minute, hour"),
         ({"window": "0 25 * * *"}, "hour"),
         ({"duration": "1min"}, "5min to 7d"),
+        ({"timeZone": "europe/berlin"}, "case matters"),
         *(({"timeZone": it}, "is no time zone") for it in ("Berlin", "Europe", "+01:00", "localtime", "", "A/../b")),
     ],
 )

@@ -96,7 +96,8 @@ def test_the_limits_keep_served_databases_and_then_the_oldest() -> None:
 @pytest.mark.parametrize(
     ("name", "more", "expected"),
     [
-        ("postgres", "", "uses this name"),
+        ("postgres", "", "metadata.name is 'postgres'.* uses this name"),
+        ("My-App", "", "metadata.name: 'My-App': write lower-case letters"),
         ("a", "name: lakebase_operator", "uses this name"),
         ("a", "name: 'host=x'", "spec.name"),
         ("a", "superuser: true", "no such field"),

@@ -20,7 +20,8 @@ RESERVED = "PostgreSQL or the operator uses this name: write another as spec.nam
 
 _NAMESPACE = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 # A tenant's name reaches administrators' command lines, where libpq would read `host=…` as a connection string.
-_Name = Annotated[str, Field(pattern="^[a-z0-9][-a-z0-9_.]*$", max_length=NAME_LENGTH_MAX)]
+NAME_PATTERN = "^[a-z0-9][-a-z0-9_.]*$"
+_Name = Annotated[str, Field(pattern=NAME_PATTERN, max_length=NAME_LENGTH_MAX)]
 _Namespace = Annotated[str, Field(pattern=f"^{_NAMESPACE}$", max_length=NAME_LENGTH_MAX)]
 
 
@@ -82,5 +83,5 @@ class Database(Model):
     @model_validator(mode="after")
     def _not_reserved(self) -> Self:
         if self.name in RESERVED_NAMES or self.name.startswith(RESERVED_PREFIXES):
-            raise ValueError(f"{self.name!r}: {RESERVED}")
+            raise ValueError(f"{'spec' if self.spec.name else 'metadata'}.name is {self.name!r}: {RESERVED}")
         return self

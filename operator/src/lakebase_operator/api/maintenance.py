@@ -96,5 +96,8 @@ class MaintenanceStatus(OperatorModel):
     @property
     def waiting_text(self) -> str:
         """Says in one sentence what waits, and for what; empty if nothing does."""
-        verb = "waits" if len(self.waiting) == 1 else "wait"
-        return f"{', '.join(self.waiting)} {verb} for {self.waits_for}" if self.waiting else ""
+        if not self.waiting:
+            return ""
+        *others, last = self.waiting
+        subject = f"{', '.join(others)} and {last} wait" if others else f"{last} waits"
+        return f"{subject} for {self.waits_for}"

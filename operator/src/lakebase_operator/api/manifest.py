@@ -10,7 +10,7 @@ from pydantic_core import ErrorDetails
 
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.api.database import Database
+from lakebase_operator.api.database import NAME_PATTERN, Database
 from lakebase_operator.api.manifest_yaml import ManifestLoader
 from lakebase_operator.api.model import ACCEPTED
 from lakebase_operator.naming import API_GROUP
@@ -210,6 +210,8 @@ def _what_to_write(problem: ErrorDetails) -> str:
             return f"{problem['input']!r} is too large: write at most {context.get('le')}"
         case "string_type" if isinstance(problem["input"], bool | int | float):
             return f"{problem['input']!r} is no text: write it in quotes"
+        case "string_pattern_mismatch" if context.get("pattern") == NAME_PATTERN:
+            return f"{problem['input']!r}: write lower-case letters and digits, and after the first also - _ or ."
         case "tuple_type" if isinstance(problem["input"], str):
             return f"{problem['input']!r}: write a list, as in [{problem['input']!r}]"
         case _ if problem["input"] is None:

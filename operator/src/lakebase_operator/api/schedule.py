@@ -39,7 +39,7 @@ def check_cron(schedule: str) -> str:
 
 def check_time_zone(name: str) -> str:
     """Returns the name of a zone of the IANA database. Raises: ValueError, which says what to write."""
-    advice = f"{name!r} is no time zone: write a name such as Europe/Berlin, America/New_York or UTC"
+    advice = f"{name!r} is no time zone: write a name such as Europe/Berlin, America/New_York or UTC (case matters)"
     # A system's folder of zones also has files such as `localtime`, whose meaning differs between machines.
     if not name[:1].isupper():
         raise ValueError(advice)
@@ -48,6 +48,11 @@ def check_time_zone(name: str) -> str:
     except (KeyError, ValueError, OSError) as error:
         raise ValueError(advice) from error
     return name
+
+
+def local_time(unix_ms: int, time_zone: str) -> str:
+    """Writes a time in a checked zone, as in `Sat 02:00 in Europe/Berlin`."""
+    return f"{datetime.fromtimestamp(unix_ms // 1000, ZoneInfo(time_zone)):%a %H:%M} in {time_zone}"
 
 
 def _checked(schedule: str, pattern: str, advice: str) -> str:

@@ -155,7 +155,7 @@ def _local() -> list[click.Command]:
     member = Argument(["member"], metavar="primary|random|NAME")
     up = [
         _DIR,
-        option("-f --file", "FILE", "manifest: a LakebaseCluster, Branches, or both", type=_FILE),
+        option("-f --file", "FILE", "manifest: a LakebaseCluster, Branches, Databases, or several", type=_FILE),
         option("--object-storage", "URL", "where pages are stored (default: file://DIR/objects)", type=value("url")),
         option("--port", "N", "port for read-write connections; read-only connections use N+1", type=value("port")),
         option(

@@ -98,6 +98,10 @@ def cancel(target: Target, person: Person) -> None:
     """The verb `cancel`. Raises: CommandFailed if the operator was quicker."""
     request = _pending(target, target.read_request())
     if request is None:
+        if (state := target.read_status().maintenance) is not None and state.requested:
+            raise CommandFailed(
+                f"too late to cancel: the operator has accepted the restart, which waits for {state.waits_for}"
+            )
         person.tell("no request is pending")
         return
     if not withdraw(target, person, request):

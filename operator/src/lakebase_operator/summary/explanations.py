@@ -126,7 +126,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         quotes=False,
     ),
     "SettingsOverridden": Explanation(
-        "Some of the PostgreSQL settings in the manifest have no effect, because Lakebase sets them itself.",
+        "Lakebase overrides some of the PostgreSQL settings in the manifest, always or in the cases named.",
         "Remove them from spec.postgres.parameters.",
     ),
     "NotRenewed": Explanation(

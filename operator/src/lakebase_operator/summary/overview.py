@@ -8,6 +8,7 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.migration_status import MIGRATION_STREAMS
 from lakebase_operator.api.point_in_time import Time, parse_moment
 from lakebase_operator.api.quantities import size_text, spell_duration
+from lakebase_operator.api.schedule import local_time
 from lakebase_operator.api.slot_status import SLOTS_VALID
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.api.stream import STANDBY_PHASE, STREAMING
@@ -143,7 +144,10 @@ def _restarts(situation: Situation) -> Iterator[Row]:
         problem = state.rollout.problem
         yield Row("restarts", f"have failed, and are tried again: {problem}" if problem else "are under way")
     if state is not None and state.waiting:
-        yield Row("restarts", state.waiting_text)
+        window, local = situation.spec.maintenance if situation.spec else None, ""
+        if state.until and window is not None and window.time_zone != "UTC":
+            local = f" ({local_time(_unix_ms(state.until), window.time_zone)})"
+        yield Row("restarts", state.waiting_text + local)
 
 
 def _addresses(situation: Situation) -> Iterator[Row]:
@@ -155,6 +159,7 @@ def _addresses(situation: Situation) -> Iterator[Row]:
     for label, address, is_used in (
         ("connect", access.read_write, True),
         ("pooler", access.pooler, spec.pooler is not None),
+        ("read pooler", access.read_pooler, spec.has_read_pooler),
         ("read-only", access.read_only, spec.compute.replicas > 0),
     ):
         if address and is_used:

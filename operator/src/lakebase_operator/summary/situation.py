@@ -35,6 +35,7 @@ class Access:
     read_write: str = ""
     read_only: str = ""
     pooler: str = ""
+    read_pooler: str = ""
     up: str = ""
     """The command that starts a lakebase on one machine; empty on Kubernetes."""
 

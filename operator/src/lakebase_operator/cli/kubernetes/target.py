@@ -25,9 +25,11 @@ from lakebase_operator.cli.kubernetes.session import Session, connected
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.safekeeper_logins import safekeeper_logins
 from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living
-from lakebase_operator.cli.users import find_user
+from lakebase_operator.cli.users import OtherLogins, find_user
 from lakebase_operator.cli.views.backups import backup_text, backups_json
+from lakebase_operator.plan.branch.tenants import refusal_of
 from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.plan.roles_model import is_tenancy
 from lakebase_operator.platform.bootstrap_database import shield
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import ApiFailed
@@ -144,13 +146,17 @@ class KubernetesTarget(Target):
 
     def login(self, *, read_only: bool = False, pooler: bool = False, user: str | None = None) -> Login:
         """Returns a login for clients inside the cluster, with the password from its Secret. Raises: NoPassword."""
-        self.read_status()
+        status = self.read_status()
         name, spec = self.name, self.declared_spec()
         if pooler and spec.pooler is None:
             raise CommandFailed(f"{name} has no pooler")
         if pooler and read_only and not spec.has_read_pooler:
             raise CommandFailed(f"the pooler of {name} has no port for reads: set spec.pooler.readOnly to true")
-        found = find_user(spec, user, is_branch=self.is_branch)
+        others = OtherLogins(
+            certificate=lambda role: f"the Secret {naming.client_certificate(name, role)}",
+            tenant=lambda role: _tenant_secret(status, role),
+        )
+        found = find_user(spec, user, is_branch=self.is_branch, others=others)
         secret = found.secret or (naming.superuser if found.is_superuser else naming.application)(name)
         stored = self.session.get("Secret", secret)
         if stored is None:
@@ -338,3 +344,12 @@ def status_of(found: Object) -> ClusterStatus:
     """Returns a resource's status, which is empty until the operator has written one. Raises: StatusUnreadable."""
     stored = read_status(found)
     return stored.status if stored is not None else ClusterStatus()
+
+
+def _tenant_secret(status: ClusterStatus, role: str) -> str:
+    """Names the Secret of the Database that is called like the role; empty if there is none. The status lacks `spec.name`."""
+    for record in status.entries or ():
+        namespace, _, resource = record.entry.partition(" ")[2].partition("/")
+        if is_tenancy(record.entry) and resource == role and not refusal_of(record):
+            return f"the Secret {resource}-database of the namespace {namespace}"
+    return ""

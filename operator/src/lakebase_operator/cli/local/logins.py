@@ -2,8 +2,10 @@
 
 import asyncio
 
+from lakebase_operator import naming
 from lakebase_operator.cli.local.target import LocalTarget
-from lakebase_operator.cli.users import find_user
+from lakebase_operator.cli.users import OtherLogins, find_user
+from lakebase_operator.platform.local.database_files import DatabaseFiles
 from lakebase_operator.platform.local.directory import READ_ONLY, Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.passwords import Passwords
@@ -23,7 +25,12 @@ def declared_login(directory: Directory, endpoint: str, *, pooler: bool, user: s
     if user is None and spec.bootstrap.login is None:
         # An imported database brings its own users and passwords.
         return Login(directory.loopback, port, "", "", "")
-    found, roles = find_user(spec, user, is_branch=bool(directory.branch)), RolePasswords(directory.secrets)
+    others = OtherLogins(
+        certificate=lambda name: f"{directory.secrets / naming.client_certificate(target.name, name)}/",
+        tenant=lambda name: str(DatabaseFiles(directory.secrets).file_of_owner(name) or ""),
+    )
+    found = find_user(spec, user, is_branch=bool(directory.branch), others=others)
+    roles = RolePasswords(directory.secrets)
     if found.secret and roles.versions(spec)[found.secret]:
         password = asyncio.run(roles.read(found.secret, found.name))
         return Login(directory.loopback, port, found.name, password, found.database)

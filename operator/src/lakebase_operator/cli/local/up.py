@@ -77,6 +77,7 @@ _START_SECONDS = 30.0
 _START_FAILS_SECONDS = 30.0
 # `up` gives up once the operator or the local proxy has exited after this many starts.
 _STARTS_MAX = 3
+_WARNINGS = (("Degraded", "True"), ("RolesApplied", "False"), ("SettingsApplied", "False"))
 
 
 class _Starter(Person):
@@ -641,8 +642,10 @@ def print_how_to_connect(directory: Directory) -> None:
     option = invocation.dir_option(directory.root)
     print(f"  available: {'asleep until a client connects' if status.is_asleep else f'{status.primary} is primary'}")
     for condition in status.conditions:
-        if (condition.type, condition.status) in (("Degraded", "True"), ("RolesApplied", "False")):
+        if (condition.type, condition.status) in _WARNINGS:
             print(f"  warning: {condition.message} ({condition.reason})")
+    if status.maintenance is not None and status.maintenance.waiting:
+        print(f"  {status.maintenance.waiting_text}")
     if status.holds("Paused"):
         print("  paused: changes to the manifest are not applied until you set spec.paused to false")
     print(f"  lakebase psql{option}" if invocation.is_short() else f'  psql "$(lakebase-operator local dsn{option})"')

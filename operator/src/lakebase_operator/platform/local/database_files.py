@@ -27,6 +27,10 @@ class DatabaseFiles:
         """Returns the file with a Database's login."""
         return self._directory / f"{database.metadata.name}.json"
 
+    def file_of_owner(self, name: str) -> Path | None:
+        """Returns the file with a role's login, if it owns a Database."""
+        return next((self._directory / f"{it.resource}.json" for it in self.tenants() or () if it.name == name), None)
+
     def declare(self, database: Database, host: str, port: int) -> Tenant:
         """Writes a Database's file, which keeps its password. Each write has the entry applied again.
 

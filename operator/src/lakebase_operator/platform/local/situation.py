@@ -25,6 +25,7 @@ def situation(directory: Directory, observed: Observed, spec: ClusterSpec | None
         read_write=address(directory.endpoint_name(READ_WRITE)),
         read_only=address(directory.endpoint_name(READ_ONLY)),
         pooler=address(f"{naming.pooler(observed.name, 0)} {Port.POSTGRES}"),
+        read_pooler=address(f"{naming.pooler(observed.name, 0)} {Port.READ_ONLY.value}"),
         up=directory.up.strip("`"),
     )
     host, members = observed.host.status if observed.host else None, from_observed(observed).members
