@@ -21,7 +21,7 @@ from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform.kubernetes.access import access_to
 from lakebase_operator.summary.explanations import EXPLANATIONS, NORMAL
 from lakebase_operator.summary.overview import summarize
-from lakebase_operator.summary.situation import Measured, Situation
+from lakebase_operator.summary.situation import Access, Measured, Situation
 from lakebase_operator.summary.timeline import timeline
 from lakebase_operator.summary.words import DAY_MS, HOUR_MS, MINUTE_MS, ago, earliest
 from lakebase_operator.view_model import TimedEvent, from_observed
@@ -169,6 +169,23 @@ def test_backup_failed() -> None:
 def test_full_disks_stop_writes_only_if_they_are_a_majority(full: str, health: str) -> None:
     """The phase is `Degraded` either way."""
     assert summarize(seen(Condition.of("Degraded", True, "DiskFull", f"{full}: x"), phase="Degraded")).health == health
+
+
+@pytest.mark.parametrize(
+    ("reason", "verb"),
+    [("HandingOver", "handover --cancel demo -n shop"), ("StreamSealed", "branch create demo -n shop NAME")],
+)
+def test_a_move_to_the_standby_has_one_notice(reason: str, verb: str) -> None:
+    """Regression: the first advice was `fence --release`, which is refused then, and the missing primary was called a change."""
+    effects = (
+        Condition.of("Fenced", True, "MajorityFenced"),
+        Condition.of("Progressing", True, "Rollout", "0 computes"),
+    )
+    moved = seen(*effects, Condition.of("Streaming", False, reason), phase="Fenced")
+    access = Access(lambda verb: f"{verb} demo -n shop")
+
+    assert [it.command for it in summarize(replace(moved, access=access)).notices] == [verb]
+    assert "fence --release" in shown(seen(*effects, phase="Fenced"))
 
 
 def test_every_documented_reason_has_words() -> None:

@@ -279,6 +279,29 @@ def test_promote_does_not_take_its_own_seal_for_that_of_another_standby(scene: S
     assert "an earlier promotion continues" in scene.type("promote", "--yes", 1)
 
 
+def test_a_standby_says_what_it_is(scene: Scene) -> None:
+    """Regression: it advised to declare a stream, or to wait for a password."""
+    play_standby(scene)
+    scene.write(phase="Standby", primary="")
+
+    for verb, rest in (("handover", ""), ("dsn", "--user clerk"), ("psql", "--user clerk")):
+        assert re.search("demo is a standby.* at its source.* promote", scene.type(verb, rest, 1))
+
+
+@pytest.mark.parametrize("is_ended", [False, True])
+def test_promote_says_that_it_waits_for_the_limit(scene: Scene, is_ended: bool) -> None:
+    """After a handover it does not wait."""
+    reach: Object = {"maxLossMs": 10_000, "isEnded": is_ended}
+    play_standby(scene, reach=reach)
+    look = scene.operator
+    sealing: Object = {"phase": "Standby", "standby": {"source": "s3://west/demo", "promotion": "own", "reach": reach}}
+    scene.operator = lambda asked: look(asked) | (sealing if scene.request().kind is RequestKind.PROMOTE else {})
+
+    said = scene.type("promote", "--yes --timeout 5", 1)
+
+    assert ("starting from it" if is_ended else "waiting out the source's maxLoss of 10s") in said
+
+
 def test_promote_and_handover_name_the_logins_and_slots_that_would_not_move(scene: Scene) -> None:
     """Before they ask."""
     play_standby(scene, comparedMs=3400, loginProblem="no password is stored here for clerk")

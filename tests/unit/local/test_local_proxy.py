@@ -10,10 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import STANDBY_PHASE, Handover, HandoverPhase, StreamStatus
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.local import local_proxy
 from lakebase_operator.platform.local.local_proxy import LocalProxy, Port, Target, TargetFiles
+from lakebase_operator.platform.local.standby_refusals import standby_refusal
+from lakebase_operator.platform.local.status_file import Store
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.proxy import proxy
 from lakebase_testing.ports import free_port
@@ -106,7 +110,9 @@ class Scene:
         self.ports = {port: free_port() for port in Port}
         self.a, self.b, self.c = (Echo(name, root) for name in "abc")
         self.writers: list[asyncio.StreamWriter] = []
-        self._local_proxy = asyncio.ensure_future(LocalProxy(self.files, "demo", "127.0.0.1", self.ports).run())
+        self.status = Store(root / "status.json")
+        made = LocalProxy(self.files, "demo", "127.0.0.1", self.ports, refusal=lambda: standby_refusal(self.status))
+        self._local_proxy = asyncio.ensure_future(made.run())
 
     async def end_local_proxy(self) -> None:
         """Ends the local proxy."""
@@ -353,6 +359,34 @@ def test_nobody_waits_for_a_fenced_lakebase(tmp_path: Path) -> None:
         async with asyncio.timeout(local_proxy._WAIT_SECONDS / 2):  # pyright: ignore[reportPrivateUsage]  # The test is about this private limit.
             assert b"lakebase demo is fenced" in await reader.read(-1)
         assert await it.name(Port.READ_ONLY) == "b"
+
+    run(tmp_path, story)
+
+
+def test_clients_hear_of_a_standby(tmp_path: Path) -> None:
+    """Regression: they were told of `fence --release`, which is refused then. The status changes without the targets."""
+    stream, handover = StreamStatus(url="file:///west"), Handover(phase=HandoverPhase.ENDED, number=1)
+
+    async def story(it: Scene) -> None:
+        async def refusal() -> bytes:
+            reader, writer = await it.connect(Port.READ_WRITE)
+            writer.write(START)
+            return await reader.read(-1)
+
+        await it.set([], [], is_fenced=True)
+        for status, words in (
+            (ClusterStatus(stream=stream), b"is fenced: `lakebase fence --release`"),
+            (ClusterStatus(stream=stream.but(handover=handover)), b"is fenced for a handover"),
+            (
+                ClusterStatus(stream=stream.but(sealed_by="west")),
+                b"is fenced for good, because a standby has taken over",
+            ),
+            (ClusterStatus(phase=STANDBY_PHASE), b"is a standby"),
+        ):
+            it.status.replace(it.status.read().version, status.model_dump(mode="json", by_alias=True))
+            assert b"lakebase demo " + words in await refusal()
+        it.status.path.write_text("damaged")
+        assert b"lakebase demo is fenced" in await refusal()
 
     run(tmp_path, story)
 

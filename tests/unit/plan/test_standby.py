@@ -94,6 +94,27 @@ def test_standby_has_no_member_and_looks_once_a_minute() -> None:
     assert (world.members.by_name, world.jobs.by_name, world.status.identity) == ({}, {}, None)
 
 
+@pytest.mark.parametrize(
+    ("message", "problem"),
+    [
+        ("/bin/lakebase backup list: lakebase: /typo: No such file", "spec.standby.from: /typo: No such file"),
+        ("lakebase: s3://west/demo: access denied", "spec.standby.from: s3://west/demo: access denied"),
+        ("its pod was evicted: drain", "its pod was evicted: drain"),
+    ],
+)
+def test_failed_look_names_the_field_and_no_command(message: str, problem: str) -> None:
+    """The user has never typed `backup list`."""
+    world = World(demo(standby=STANDBY))
+    seen = Observed("demo", 1, world.site, None, now_ms=world.now)
+    seen = replace(seen, stored=Stored(plan(world.cluster, seen).status, "1"))
+    [step] = [step for step in plan(world.cluster, seen).steps if isinstance(step, StreamLookJob)]
+    job = ObservedJob(STANDBY_JOB, step.key, JobState.FAILED, message)
+
+    status = plan(world.cluster, replace(seen, jobs={STANDBY_JOB: job})).status
+
+    assert status.summary == f"StreamUnreadable: {problem}"
+
+
 def test_failed_verification_is_reported_and_repeated() -> None:
     """It reads the whole backup, so it is not repeated at once."""
     world = World(demo(standby=STANDBY))

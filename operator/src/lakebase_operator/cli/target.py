@@ -11,6 +11,7 @@ from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import STANDBY_PHASE
 from lakebase_operator.cli.views.branches import over
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
@@ -249,6 +250,15 @@ def living(name: str, status: ClusterStatus) -> ClusterStatus:
     if status.phase in ENDED_PHASES:
         raise CommandFailed(over(name, status))
     return status
+
+
+def no_standby(target: Target, status: ClusterStatus, error: type[Exception] = CommandFailed) -> None:
+    """Raises `error` if the target is a standby that waits."""
+    if status.phase == STANDBY_PHASE:
+        raise error(
+            f"{target.name} is a standby, and runs no server: run this command at its source, "
+            f"or take over with `{target.command('promote')}`"
+        )
 
 
 def only_lakebase(target: Target, verb: str) -> None:

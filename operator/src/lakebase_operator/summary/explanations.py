@@ -30,6 +30,8 @@ class Explanation:
     weight: Weight = Weight.PROBLEM
     quotes: bool = True
     """Whether the condition's message adds something to `text`."""
+    operand: str = ""
+    """What follows the words that name the lakebase."""
 
 
 _SAFEKEEPERS = "safekeepers (the servers that store WAL)"
@@ -169,9 +171,10 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "StreamSealed": Explanation(
         "A standby has taken over. This lakebase will never accept writes again.",
         "Send clients to the standby. Commits that did not reach it can be read in a branch:",
-        "branch",
+        "branch create",
         Weight.OUTAGE,
         quotes=False,
+        operand="NAME",
     ),
     "SealedButPaused": Explanation(
         "A standby has taken over, but this lakebase is paused and still accepts writes. The standby will never get them.",
@@ -194,7 +197,10 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Look at its status. If it is lost, see what a takeover would lose:",
         "promote --dry-run",
     ),
-    "StreamUnreadable": Explanation("This standby cannot read the stream, and so could not take over."),
+    "StreamUnreadable": Explanation(
+        "This standby cannot read the stream, and so could not take over.",
+        "Check spec.standby.from and its credentials.",
+    ),
     "StreamUnsound": Explanation(
         "The backup or its stream has failed its verification here, so a takeover may fail.",
         "Remove the cause. The verification is repeated each hour, and after a change of the manifest.",

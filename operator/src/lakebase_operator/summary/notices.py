@@ -23,6 +23,8 @@ _ROOM_BYTES_LOW = 2 << 30
 _STARTING_PHASES = ("", "Waiting", "Bootstrapping")
 _CHANGING_PHASES = (*_STARTING_PHASES, "Waking", "Restoring", "Upgrading", "FailingOver", "Stopped")
 _FALSE_AT_START = ("Available", "WriteQuorum", "PageService", "FencingArmed", "Pooler")
+_EFFECTS_OF_A_MOVE = ("MajorityFenced", "Rollout")
+"""A handover or a takeover fences the source and takes its primary away. Its own notice says so, and what still helps."""
 _PLANNED = {
     FailoverCause.SWITCHOVER: "A planned switchover is under way",
     FailoverCause.FORCED: "Somebody has forced a failover",
@@ -148,7 +150,10 @@ def _safekeepers(names: Sequence[str]) -> str:
 
 
 def _conditions(situation: Situation, moment: Moment) -> Iterator[Notice]:
+    has_moved = any(it.reason in ("HandingOver", "StreamSealed") for it in moment.conditions)
     for condition in moment.conditions:
+        if has_moved and condition.reason in _EFFECTS_OF_A_MOVE:
+            continue
         if condition.type == "Pooler" and condition.reason == "SomePoolersServe":
             yield Notice(
                 Weight.PROBLEM, "Some poolers do not accept connections. Clients use the others.", condition.message
@@ -173,7 +178,7 @@ def _is_covered(condition: Condition, phase: str) -> bool:
 
 
 def _notice(situation: Situation, words: Explanation, message: str) -> Notice:
-    command = situation.access.command(words.verb) if words.verb else ""
+    command = f"{situation.access.command(words.verb)} {words.operand}".rstrip() if words.verb else ""
     return Notice(words.weight, words.text, OBJECT_KEY.sub("…", message) if words.quotes else "", words.advice, command)
 
 

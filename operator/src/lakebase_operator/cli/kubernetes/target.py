@@ -24,7 +24,7 @@ from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.session import Session, connected
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.safekeeper_logins import safekeeper_logins
-from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living
+from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living, no_standby
 from lakebase_operator.cli.users import OtherLogins, find_user
 from lakebase_operator.cli.views.backups import backup_text, backups_json
 from lakebase_operator.plan.branch.tenants import refusal_of
@@ -160,6 +160,7 @@ class KubernetesTarget(Target):
         secret = found.secret or (naming.superuser if found.is_superuser else naming.application)(name)
         stored = self.session.get("Secret", secret)
         if stored is None:
+            no_standby(self, status)
             raise CommandFailed(
                 f"{found.name} has no password yet: there is no Secret {secret}. "
                 "If the manifest refers to that Secret, create it; otherwise wait until the operator has created it"
@@ -241,6 +242,7 @@ class KubernetesTarget(Target):
         status = self.read_status()
         if not status.is_asleep and not status.is_waking:
             if not status.primary:
+                no_standby(self, status)
                 raise CommandFailed("there is no primary")
             return status
         deadline = time.monotonic() + _WAKE_SECONDS

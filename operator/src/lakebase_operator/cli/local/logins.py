@@ -4,6 +4,7 @@ import asyncio
 
 from lakebase_operator import naming
 from lakebase_operator.cli.local.target import LocalTarget
+from lakebase_operator.cli.target import no_standby
 from lakebase_operator.cli.users import OtherLogins, find_user
 from lakebase_operator.platform.local.database_files import DatabaseFiles
 from lakebase_operator.platform.local.directory import READ_ONLY, Directory
@@ -37,7 +38,9 @@ def declared_login(directory: Directory, endpoint: str, *, pooler: bool, user: s
     if found.is_superuser and not passwords.lacks(spec):
         return Login(directory.loopback, port, found.name, passwords.superuser(), found.database)
     if found.secret or found.is_superuser or (login := passwords.application()) is None:
-        failed = target.read_status().reason("StatementFails")
+        status = target.read_status()
+        no_standby(target, status, NotReady)
+        failed = status.reason("StatementFails")
         waits = f"{directory.status_command} shows what the branch is waiting for"
         advice = waits if directory.branch else f"run {directory.up}, which waits until the password is set"
         raise NotReady(

@@ -25,7 +25,7 @@ from lakebase_operator.cli.local.faults import running
 from lakebase_operator.cli.local.up import declare
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.requests import wake_storage
-from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living
+from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living, no_standby
 from lakebase_operator.cli.views.backups import backups_json
 from lakebase_operator.naming import lakehouse, page_server
 from lakebase_operator.plan.model import Request
@@ -180,7 +180,9 @@ class LocalTarget(Target):
 
     def wake(self, psql: str, environment: Mapping[str, str]) -> None:
         """Connects to a sleeping lakebase, which wakes it, and waits for its primary."""
-        if self.read_status().sleep is None:
+        status = self.read_status()
+        no_standby(self, status)
+        if status.sleep is None:
             return
         deadline, port = time.monotonic() + _WAKE_SECONDS, self._directory.endpoint(READ_WRITE)
         knock = f"host={self._directory.loopback} port={port} connect_timeout={_WAKE_SECONDS}"

@@ -6,7 +6,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HandoverPhase, sealed_text
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
-from lakebase_operator.cli.target import Target, only_lakebase
+from lakebase_operator.cli.target import Target, no_standby, only_lakebase
 from lakebase_operator.cli.verbs.backup import back_up
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.user_messages import CommandFailed
@@ -17,6 +17,7 @@ def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, time
     lakebase.check_running()
     only_lakebase(lakebase, "handover")
     status = lakebase.read_status()
+    no_standby(lakebase, status)
     if status.sealed_by:
         raise CommandFailed(sealed_text(status.sealed_by))
     if status.stream is None:

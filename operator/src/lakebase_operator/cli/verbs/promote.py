@@ -120,13 +120,19 @@ def _ask(
             return status
         if not is_taken and person.seconds() - began > ANSWER_SECONDS and withdraw(lakebase, person, request):
             raise CommandFailed("nothing was changed, since the operator has not answered: check that it is running")
-        step = "reading the stream" if kind is RequestKind.LOOK else "sealing the stream, and starting from it"
+        step = "reading the stream" if kind is RequestKind.LOOK else _promotion_step(status.standby)
         doing = next(iter(status.waiting), step)
         if person.seconds() - began > timeout:
             after = "nothing was changed" if kind is RequestKind.LOOK else "the promotion continues in the background"
             raise CommandFailed(f"not done within --timeout, and {after}: {doing}")
         person.progress(doing)
     raise AssertionError("`follow` has no end")
+
+
+def _promotion_step(state: StandbyStatus | None) -> str:
+    if state is not None and state.promotion and state.reach and state.reach.max_loss_ms and not state.reach.is_ended:
+        return f"sealing the stream, and waiting out the source's maxLoss of {format_duration(state.reach.max_loss_ms)}"
+    return "sealing the stream, and starting from it"
 
 
 def _losses(state: StandbyStatus) -> Iterator[str]:

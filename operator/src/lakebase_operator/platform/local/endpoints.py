@@ -8,6 +8,7 @@ from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.platform.local.branch_homes import branch_names, is_deleted, local_proxy_wake
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.local_proxy import LocalProxy, Port
+from lakebase_operator.platform.local.standby_refusals import standby_refusal
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.tasks import cancel
 
@@ -28,7 +29,10 @@ async def forward(directory: Directory) -> None:
     raise_open_files_limit()
     ports = {port: directory.endpoint(which) for port, which in _PORTS.items()}
     settings = directory.settings()
-    own = asyncio.ensure_future(LocalProxy(directory.targets, settings.name, settings.loopback, ports).run())
+    proxy = LocalProxy(
+        directory.targets, settings.name, settings.loopback, ports, refusal=lambda: standby_refusal(directory.status)
+    )
+    own = asyncio.ensure_future(proxy.run())
     branches = asyncio.ensure_future(BranchEndpoints(directory).run())
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, own.cancel)

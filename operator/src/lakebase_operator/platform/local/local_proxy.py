@@ -8,7 +8,7 @@ connection that closes when the session ends.
 import asyncio
 import json
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
@@ -103,12 +103,23 @@ class LocalProxy(Proxy):
     """The proxy of a lakebase or a branch on this machine."""
 
     def __init__(
-        self, files: TargetFiles, cluster: str, host: str, ports: dict[Port, int], kind: str = "lakebase"
+        self,
+        files: TargetFiles,
+        cluster: str,
+        host: str,
+        ports: dict[Port, int],
+        kind: str = "lakebase",
+        *,
+        refusal: Callable[[], str] = lambda: "",
     ) -> None:
-        """cluster and kind: what messages call the database, as in `branch pr-1`."""
+        """cluster and kind: what messages call the database, as in `branch pr-1`.
+
+        refusal: returns a reason for a port without targets that the targets do not tell, or nothing.
+        """
         self._changed = asyncio.Event()
         super().__init__(f"{kind} {cluster}", Offer, _WAIT_SECONDS, self._changed.set)
         self._files = files
+        self._refusal = refusal
         self._host = host
         self._ports = ports
         self._targets = Targets()
@@ -133,9 +144,12 @@ class LocalProxy(Proxy):
 
     def reason(self, port: Port) -> str:
         """Adds the commands that help on this machine."""
-        if self._targets.is_fenced and port is Port.READ_WRITE:
-            return f"{self._title} is fenced: `lakebase fence --release` ends that"
         targets = self._targets.of(port)
+        is_fenced = self._targets.is_fenced and port is Port.READ_WRITE
+        if (is_fenced or not targets) and (refusal := self._refusal()):
+            return f"{self._title} {refusal}"
+        if is_fenced:
+            return f"{self._title} is fenced: `lakebase fence --release` ends that"
         if targets and not any(target.socket and Path(target.socket).parent.exists() for target in targets):
             names = ", ".join(target.member for target in targets)
             return f"{names} of {self._title} is of an earlier release: `lakebase down`, then `lakebase up`"

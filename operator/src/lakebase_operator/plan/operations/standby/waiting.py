@@ -154,9 +154,7 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     looked_ms = max(observed.now_ms - job.ended_ms, 1)
     state = state.but(looked_ms=looked_ms, generation=observed.generation, is_look_due=False)
     if job.state is JobState.FAILED:
-        # In a pod, a list without a stream fails without a word.
-        is_silent = not job.message or job.message.startswith("exit status")
-        return state.but(look_problem=no_stream(declared) if is_silent else job.message[:REASON_CHARACTERS])
+        return state.but(look_problem=_look_problem(declared, job.message))
     try:
         state = state.but(look_problem="", reach=_reach(job.message))
     except ValueError as error:
@@ -172,6 +170,15 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     complete_ms = state.reach.complete_ms if state.reach else 0
     seal = f"the stream has all commits before {format_time(complete_ms)}" if complete_ms else "the stream is sealed"
     return _sealed(draft, state.but(cluster=by, sealed=_sealed_state(job.message)), seal)
+
+
+def _look_problem(declared: Standby, message: str) -> str:
+    """Says why a look has failed. The field takes the place of the engine's command, which the user has never typed."""
+    # In a pod, a list without a stream fails without a word.
+    if not message or message.startswith("exit status"):
+        return no_stream(declared)
+    *command, cause = re.split(r"backup list: |(?<!\S)lakebase: ", message)
+    return (f"spec.standby.from: {cause}" if command else cause)[:REASON_CHARACTERS]
 
 
 def _reach(message: str) -> StreamReach:
