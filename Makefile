@@ -130,7 +130,7 @@ e2e: build ## All scenarios on a real Kubernetes cluster: KUBECONFIG's, LAKEBASE
 E2E_CI := test_chart.py test_install.py \
   test_failover.py::test_a_deleted_primary_hands_over_before_it_ends \
   test_failover.py::test_a_primary_whose_processes_are_killed_is_replaced \
-  test_nodes.py test_deleted_lakebase_is_found_again.py test_features_on_and_off.py \
+  test_nodes.py test_deleted_lakebase_is_found_again.py test_features_on_and_off.py test_tenants.py test_own_names.py \
   test_helm.py::test_a_release_that_is_removed_leaves_lakebases_as_they_are
 
 e2e-ci: build ## The scenarios that every change has to pass, on one lakebase: install, failover, drain, partition, cold start, features, chart
