@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import Configuration, Identity
-from lakebase_operator.plan.core.quorum import all_members
+from lakebase_operator.plan.core.quorum import NOBODY, all_members, is_majority
 from lakebase_operator.plan.reports import LogReport, ShardOwner
 
 LEASE_MS = 1500
@@ -197,3 +197,16 @@ class Acceptor:
 
     def _is_listed(self, configuration: Configuration) -> bool:
         return any((member.member, member.disk) == (self.member, self.disk) for member in all_members(configuration))
+
+
+def commit_end(reachable: list[Acceptor], configuration: Configuration | None, term: int) -> None:
+    """An election as `NOBODY`, which commits the end of the log (`compute-proposer/src/log_end.rs`). Raises: Refused."""
+    voters = [it for it in reachable if (it.ballot[0], it.writer) == (term, NOBODY)]
+    if configuration is None or not is_majority(configuration, [voter.disk for voter in voters]):
+        raise Refused("unavailable")
+    ballot = term, max(voter.ballot[1] for voter in voters) + 1
+    entries = max(voters, key=lambda voter: voter.position).entries
+    for voter in voters:
+        voter.vote(ballot, NOBODY)
+        voter.elect(ballot, entries)
+        voter.commit = voter.flush

@@ -1,6 +1,6 @@
 """What members and the platform do with each step of a plan. A new kind of step gets its case here."""
 
-from control_plane.acceptor import Refused
+from control_plane.acceptor import Refused, commit_end
 from control_plane.jobs import Jobs
 from control_plane.loop import Call, Loop
 from control_plane.rules import Rules
@@ -42,7 +42,7 @@ from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores, SetMain
 from lakebase_operator.plan.operations.sizes.step_types import SetRequests
-from lakebase_operator.plan.operations.standby.step_types import CompareLogins, LoginsReply
+from lakebase_operator.plan.operations.standby.step_types import CommitLogEnd, CompareLogins, LoginsReply
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, SetClientCertificate, label
 from lakebase_operator.resources.site import Role
@@ -95,7 +95,7 @@ class Steps:
                 self._call_proxy(loop, step, now)
             case CreateLog() | Fence() | SetMembership() | ForgetShard() | DeleteLog() | SetDefaultLog():
                 return self._call_safekeeper(step)
-            case Grant() | Demote() | PushShardMap():
+            case Grant() | Demote() | CommitLogEnd() | PushShardMap():
                 return self._call_agent(step, call.grants_seen)
             case DeclareDatabase() | DeclareRoles() | SaveRestores() | ReadRestores():
                 return self._run_sql(loop, step)
@@ -173,7 +173,7 @@ class Steps:
                 safekeeper.default_branch = branch
         return None
 
-    def _call_agent(self, step: Grant | Demote | PushShardMap, grants_seen: int) -> DemoteReply | None:
+    def _call_agent(self, step: Grant | Demote | CommitLogEnd | PushShardMap, grants_seen: int) -> DemoteReply | None:
         agent = self.members.agents.get(step.member)
         if agent is None:
             raise Refused("unavailable")
@@ -186,6 +186,8 @@ class Steps:
             case Demote():
                 agent.demote(step.term)
                 return DemoteReply(Lsn(agent.commit))
+            case CommitLogEnd():
+                commit_end(self.members.reachable(agent), self.members.configuration(agent.branch), step.term)
             case PushShardMap():
                 if step.version > agent.shard_map_version:
                     self.members.give_map(agent, step.version, tuple(shard.shard for shard in step.shards))

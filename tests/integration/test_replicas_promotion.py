@@ -172,6 +172,13 @@ def test_a_demotion_ends_the_primary_and_its_lease_at_once(shared: SharedCluster
         assert (refused.status, refused.body["error"]) == (409, "fenced")
         refused = replica.admin.call("POST", "/v1/demote", {"term": old.term})
         assert (refused.status, refused.body["error"]) == (409, "stale_term")
+        # An election without a writer cannot disturb a term that has one.
+        ballot = replica.status()["term"], replica.status()["attempt"]
+        refused = old.admin.call("POST", "/v1/commit-end", {"term": replica.term})
+        assert (refused.status, refused.body["error"]) == (409, "fenced")
+        with replica.connect() as connection:
+            connection.execute("select pg_current_xact_id(), pg_logical_emit_message(true, 'still', 'commits')")
+        assert (replica.status()["term"], replica.status()["attempt"]) == ballot
         assert replica.status()["role"] == "primary"
 
 

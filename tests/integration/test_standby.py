@@ -19,7 +19,7 @@ from lakebase_testing.waiting import wait_for
 
 @pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
 def test_standby_has_all_commits_up_to_the_reported_moment_and_the_source_fences_itself(tmp_path: Path) -> None:
-    """The source is killed under load, and returns after the promotion."""
+    """The source is killed under load, and returns after the promotion. A branch of it has every acknowledged commit."""
     url = f"file://{tmp_path}/backups"
     with LocalLakebase(up=False, replicas=0) as east, LocalLakebase(up=False, replicas=0) as west:
         start_streaming(east, url)
@@ -52,6 +52,10 @@ def test_standby_has_all_commits_up_to_the_reported_moment_and_the_source_fences
         assert "has taken over" in east.command("fence", "--release", check=False).stderr
         # The forwarder learns the reason a moment after the status has it.
         wait_for("the fence in the refusal", lambda: "fenced" in _refusal(dsn))
+        # Regression: only a primary could commit the end of the log, so this branch was refused.
+        with east.branch("lost").connect() as connection:
+            assert inserters.ids() <= stored_ids(connection)
+        assert "fenced" in _refusal(dsn)
 
 
 @pytest.mark.soak

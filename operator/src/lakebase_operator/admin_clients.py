@@ -300,6 +300,10 @@ class ComputeAgent(AdminClient):
         answer = await self._call("POST", "/v1/demote", replies.Demoted, {"term": term}, LONG_CALL_SECONDS)
         return DemoteReply(answer.commit_lsn or NO_LSN)
 
+    async def commit_log_end(self, term: int) -> None:
+        """`POST /v1/commit-end`. Raises: CallFailed."""
+        await self._call("POST", "/v1/commit-end", Reply, {"term": term}, LONG_CALL_SECONDS)
+
     async def replace_shards(self, version: int, shards: tuple[ShardAddress, ...]) -> None:
         """`PUT /v1/shards`. Raises: CallFailed."""
         await self._call("PUT", "/v1/shards", Reply, {"version": version, "shards": [asdict(each) for each in shards]})

@@ -6,6 +6,7 @@ import pytest
 
 from control_plane.scenes import look, serving
 from control_plane.world import World
+from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.roles import Ensure
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HandoverPhase
@@ -16,12 +17,13 @@ from lakebase_operator.plan.model import (
     JobState,
     ObservedJob,
     ObservedSigner,
+    Plan,
     RemoveMember,
     RequestKind,
     WriteStatus,
 )
 from lakebase_operator.plan.operations.standby.shipping import BACKUP_PAUSE_MS
-from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, EndStreamJob
+from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, CommitLogEnd, EndStreamJob
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.roles_model import AuthorityNote, DeclareRoles
 
@@ -176,6 +178,58 @@ def test_seal_fences_whatever_the_manifest_says_later() -> None:
     assert_stays_fenced(world)
     assert world.status.refusal is not None
     assert (world.status.refusal.request, WEST in world.status.refusal.problem) == (request.id, True)
+
+
+def fenced_with_unknown_end(*, is_sealed: bool) -> World:
+    """A fenced lakebase whose safekeepers have not heard that its last commit was acknowledged."""
+    world = streaming(compute={"replicas": 0})
+    if is_sealed:
+        world.members.stream.sealed_by = WEST
+    else:
+        world.declare(fenced=True)
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+    world.rounds(20)
+    for acceptor in world.members.acceptors(world.storage.list.main):
+        acceptor.commit = acceptor.flush - 1
+    return world
+
+
+def test_branch_of_a_sealed_lakebase_has_its_last_commit_and_no_writer_gets_a_term() -> None:
+    """Regression: the branch was refused with the advice to release the fence, which a seal forbids."""
+    world = fenced_with_unknown_end(is_sealed=True)
+    term, end = world.status.term, max(it.flush for it in world.members.acceptors(world.storage.list.main))
+
+    branch = world.declare_branch("lost")
+    world.until("made or refused", lambda: branch.status.phase in ("Ready", "Refused"))
+
+    assert (branch.status.phase, [parse_lsn(entry.lsn) for entry in world.status.branches]) == ("Ready", [end])
+    assert (world.status.term, world.status.primary, world.status.holds("Fenced")) == (term, "", True)
+    assert not any(isinstance(step, CommitLogEnd) for step in world.rounds(10))
+
+
+def test_end_of_the_log_is_left_to_the_next_writer_without_a_seal() -> None:
+    """A new operator changes nothing for a lakebase that has no standby."""
+    world = fenced_with_unknown_end(is_sealed=False)
+
+    assert not any(isinstance(step, CommitLogEnd) for step in world.rounds(10))
+
+
+def test_end_of_a_sealed_log_is_not_committed_below_a_reported_commit() -> None:
+    """The election would cut that commit off a safekeeper that returns with it."""
+    world = fenced_with_unknown_end(is_sealed=True)
+    end = max(it.flush for it in world.members.acceptors(world.storage.list.main))
+
+    def decide(reported: int) -> Plan:
+        seen = look(world)
+        assert seen.stored is not None
+        stored = replace(seen.stored, status=seen.status.but(commit_lsn=format_lsn(Lsn(reported))))
+        return plan(world.cluster, replace(seen, stored=stored))
+
+    assert any(isinstance(step, CommitLogEnd) for step in decide(end).steps)
+    assert not any(isinstance(step, CommitLogEnd) for step in decide(end + 1).steps)
+    world.declare_branch("lost")
+    world.rounds(1)
+    assert "bring the others back" in str(decide(end + 1).status.branches)
 
 
 @pytest.mark.parametrize("is_old", [False, True])

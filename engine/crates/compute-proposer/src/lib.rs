@@ -9,10 +9,11 @@
 //!
 //! Read in this order: `thread.rs` (the commands that the agent sends), `session.rs` (the path of a commit), `framer.rs`
 //! (PostgreSQL's WAL as records), `settled.rs` (which flushes a commit releases), `link.rs` (a connection to a safekeeper).
-//! `wal_tail.rs` reads committed WAL back from safekeepers.
+//! `wal_tail.rs` reads committed WAL back from safekeepers, and `log_end.rs` commits the end of a log that has no writer.
 
 mod framer;
 mod link;
+mod log_end;
 mod metrics;
 mod round_times;
 mod session;
@@ -24,6 +25,7 @@ mod wal_tail;
 pub use crate::{
     framer::FramerError,
     link::{Greeting, LinkError},
+    log_end::{LogEndError, commit_log_end},
     metrics::ProposerMetrics,
     session::{Attachment, ElectedEvent, KillSlot, SessionCommand, SessionContext, SessionEvent},
     thread::{ProposerThread, ThreadEnded},

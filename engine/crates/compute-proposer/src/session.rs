@@ -232,6 +232,11 @@ impl Session {
         self.ending.set();
     }
 
+    /// Whether another ballot is in force.
+    pub fn is_fenced(&self) -> bool {
+        self.state.borrow().proposer.is_fenced()
+    }
+
     /// Notes that all earlier writers have ended, if the proof is for this term. Results that waited for their leases to expire
     /// are reported at once.
     pub fn note_predecessors_ended(self: &Rc<Self>, term: Term) {
@@ -607,7 +612,7 @@ async fn run_link(session: Rc<Session>, member: MemberId, address: String, link:
     session.pump(&mut state);
 }
 
-fn random() -> Result<[u8; 16], getrandom::Error> {
+pub(crate) fn random() -> Result<[u8; 16], getrandom::Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map(|()| bytes)
 }

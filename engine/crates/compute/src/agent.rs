@@ -42,9 +42,9 @@ use compute_postgres::{
     restore::{self, RestoreError},
 };
 use compute_proposer::{ElectedEvent, ProposerThread, SessionCommand, SessionEvent, ThreadEnded};
-use consensus::{Configuration, Grant, Member};
+use consensus::Grant;
 use identity::Tls;
-use pgtypes::{Ballot, DiskId, Generation, Incarnation, Lsn, PgMajor, PgTimeline, SystemId, Term, WriterId};
+use pgtypes::{Ballot, Incarnation, Lsn, PgMajor, PgTimeline, SystemId, Term, WriterId};
 use vfs_abi::Written;
 use wire::page::ReaderRole;
 
@@ -522,7 +522,7 @@ impl Agent {
             session: self.sessions,
             grant,
             incarnation,
-            configuration: self.configured_members(),
+            configuration: self.settings.config.members(),
             predecessor_ended: self.predecessors_ended == Some(grant.term.0),
         })?;
         Ok(())
@@ -747,17 +747,6 @@ impl Agent {
             let _ended = self.proposer.send(SessionCommand::PredecessorsEnded { term: grant.term });
         }
         Ok(())
-    }
-
-    /// The safekeepers of the configuration file, as a configuration with the lowest generation: the membership that the
-    /// safekeepers report replaces it.
-    fn configured_members(&self) -> Configuration {
-        let members = self.settings.config.safekeepers.iter().map(|safekeeper| Member {
-            member: safekeeper.member,
-            disk: DiskId::default(),
-            address: safekeeper.append.to_string(),
-        });
-        Configuration { generation: Generation(0), members: members.collect(), new_members: None }
     }
 }
 

@@ -9,9 +9,10 @@ use std::{
 };
 
 use compute_postgres::{IsolationChoice, settings, sockets};
+use consensus::{Configuration, Member};
 use identity::TlsFiles;
 use member_files::{Change, ConfigError, DurationText, LogFormat, TlsConfig, TlsMode, member};
-use pgtypes::{BranchId, ClusterId, LogId, MemberId, WriterId};
+use pgtypes::{BranchId, ClusterId, DiskId, Generation, LogId, MemberId, WriterId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -227,6 +228,17 @@ impl Config {
         config.tls.resolve(directory);
         config.check()?;
         Ok(config)
+    }
+
+    /// The safekeepers of the configuration file, as a configuration with the lowest generation: the membership that the
+    /// safekeepers report replaces it.
+    pub(crate) fn members(&self) -> Configuration {
+        let members = self.safekeepers.iter().map(|safekeeper| Member {
+            member: safekeeper.member,
+            disk: DiskId::default(),
+            address: safekeeper.append.to_string(),
+        });
+        Configuration { generation: Generation(0), members: members.collect(), new_members: None }
     }
 
     fn check(&self) -> Result<(), String> {

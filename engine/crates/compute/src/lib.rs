@@ -21,6 +21,7 @@ mod config;
 mod config_values;
 mod disk_budgets;
 mod feedback_window;
+mod log_end;
 mod metrics;
 mod page_service_config;
 mod postgres_metrics;
@@ -190,8 +191,9 @@ pub fn run(mut config: Config) -> Result<(), Error> {
         Arc::new(move |event| mailbox.post(event))
     };
     let (from_session, from_signals, from_routes) = (post(&mailbox), post(&mailbox), post(&mailbox));
+    let greeting = Greeting { log: config.log_id(), system_id: source.system_id(), tls: tls.clone() };
     let context = SessionContext {
-        greeting: Greeting { log: config.log_id(), system_id: source.system_id(), tls: tls.clone() },
+        greeting: greeting.clone(),
         on_event: Arc::new(move |session, event| from_session(Event::Session(session, event))),
         view: proposer_view,
         metrics: metrics.proposer.clone(),
@@ -204,7 +206,8 @@ pub fn run(mut config: Config) -> Result<(), Error> {
         role: config.postgres.replication_role.clone(),
     };
     let ask = Arc::new(move |request| from_routes(Event::Request(request)));
-    let routes = routes::routes(config.log_id(), status.clone(), activity, ask);
+    let routes =
+        routes::routes(config.log_id(), status.clone(), activity, ask).merge(log_end::route(&config, greeting));
     let tls_of_agent = tls.clone();
     let admin_server = admin::serve(&config.listen.admin, tls, routes).map_err(io_error("listen.admin"))?;
     let of_postgres =

@@ -40,7 +40,7 @@ from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
 from lakebase_operator.plan.operations.sizes.step_types import Load, ObservedRequests, SetRequests
-from lakebase_operator.plan.operations.standby.step_types import CompareLogins, LoginsReply
+from lakebase_operator.plan.operations.standby.step_types import CommitLogEnd, CompareLogins, LoginsReply
 from lakebase_operator.plan.reports import (
     ComputeReport,
     LastReport,
@@ -645,6 +645,7 @@ Step = (
     | SetMembership
     | Grant
     | Demote
+    | CommitLogEnd
     | PushShardMap
     | ChangeShardMap
     | ForgetShard

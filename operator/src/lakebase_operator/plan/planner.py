@@ -61,7 +61,7 @@ from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
 from lakebase_operator.plan.operations.sleep.storage import drive_storage
 from lakebase_operator.plan.operations.standby.handover import drive_handover
-from lakebase_operator.plan.operations.standby.sealed import in_effect, notice_seal
+from lakebase_operator.plan.operations.standby.sealed import commit_log_end, in_effect, notice_seal
 from lakebase_operator.plan.operations.standby.shipping import keep_stream
 from lakebase_operator.plan.operations.standby.status import STREAM
 from lakebase_operator.plan.operations.standby.waiting import end_waiting, find_own_identity, is_waiting, keep_waiting
@@ -142,6 +142,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield drive_handover, Kind.MAIN, Work.USE_LOG
     yield drive_sleep, Kind.WITH_STATUS, Work.USE_LOG
     yield keep_fenced, Kind.WITH_STATUS, Work.USE_LOG
+    yield commit_log_end, Kind.MAIN, Work.USE_LOG
     yield drive_failover, Kind.ANY, Work.CONTINUE_FAILOVER
     yield decide_writer, Kind.ANY, Work.BEGIN_FAILOVER
     yield judge_disks, Kind.MAIN, Work.USE_LOG

@@ -21,6 +21,7 @@ from lakebase_operator.plan.model import Answer, CreateLog, Fence, Outcome, Push
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SaveRestores, SetMain
+from lakebase_operator.plan.operations.standby.step_types import CommitLogEnd
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
 from lakebase_operator.platform.bootstrap_database import DeclarationFailed
@@ -36,6 +37,7 @@ Call = (
     | SetMembership
     | Grant
     | Demote
+    | CommitLogEnd
     | PushShardMap
     | ChangeShardMap
     | ForgetShard
@@ -64,6 +66,8 @@ async def call(clients: Clients, step: Call) -> Answer:
             await clients.compute(member).grant(term, writer, predecessor_ended)
         case Demote(member, term):
             return await clients.compute(member).demote(term)
+        case CommitLogEnd(member, term):
+            await clients.compute(member).commit_log_end(term)
         case PushShardMap(member, version, shards):
             await clients.compute(member).replace_shards(version, shards)
         case ChangeShardMap(member):

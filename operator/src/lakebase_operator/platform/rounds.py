@@ -34,6 +34,7 @@ from lakebase_operator.plan.operations.failover.step_types import Demote
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap
 from lakebase_operator.plan.operations.restore.step_types import SaveRestores
 from lakebase_operator.plan.operations.standby.sealed import in_effect
+from lakebase_operator.plan.operations.standby.step_types import CommitLogEnd
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import Platform, StatusUnreadable
@@ -47,7 +48,7 @@ Planner = Callable[[Declared, Observed], Plan]
 # Steps that wait for object storage, a few for each page server at most. They must neither delay nor crowd out a failover.
 _Slow = ChangeShardMap | BranchStep | FlushLayers
 # Steps that no round waits for. The successor of a demoted primary is elected while the old primary's processes exit.
-_Unawaited = _Slow | Demote | DeclareRoles | ProxyStep | RunJob | RemoveJob
+_Unawaited = _Slow | Demote | CommitLogEnd | DeclareRoles | ProxyStep | RunJob | RemoveJob
 
 # The pause between rounds or glances. A wake-up, such as a process exit or a request, cuts it short.
 ROUND_SECONDS = 0.15

@@ -27,8 +27,7 @@ def stop_log(draft: Draft, log: Log, primary: str, started_ms: int, topic: Topic
     elif not log.is_fenced(term, NOBODY):
         fence_to_nobody(draft, log)
         draft.wait("waits for a majority of the safekeepers to lock the old primary out", topic)
-    elif log.majority(lambda it: it.term == term and it.flush_lsn <= log.commit_lsn):
-        # An acknowledged commit is on a majority, and so on one of these safekeepers.
+    elif log.is_end_known(term):
         return log.commit_lsn
     else:
         return f"{primary} did not stop cleanly, and only a running primary can confirm its last commits: try again"

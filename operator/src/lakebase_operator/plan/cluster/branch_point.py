@@ -17,7 +17,7 @@ from lakebase_operator.plan.branch_model import (
 from lakebase_operator.plan.cluster.branch_list import metadata_server, newest_main
 from lakebase_operator.plan.cluster.left_moments import why_position_is_left, why_time_is_left
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import is_primary
+from lakebase_operator.plan.core.computes import is_primary, lacks_reported_commit
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.model import HASHES, Applied, Result
@@ -78,10 +78,17 @@ def committed_now(draft: Draft, log: Log) -> Lsn | Impossible | NotYet:
         is_known = stored.is_asleep and log.commit_lsn >= parse_lsn(stored.sleep.commit_lsn)
         return log.commit_lsn if is_known else NotYet(f"a primary of {draft.name}")
     if stored.is_fenced and log.is_fenced(stored.term, NOBODY):
-        # Safekeepers hear of a commit after the client does, and only the next writer settles the rest of the log.
-        if log.majority(lambda it: it.term == stored.term and it.flush_lsn <= log.commit_lsn):
+        # Safekeepers hear of a commit after the client does, and only an election settles the rest of the log.
+        if log.is_end_known(stored.term):
             return log.commit_lsn
         known = format_lsn(log.commit_lsn)
+        if stored.sealed_by and lacks_reported_commit(draft, log):
+            return Impossible(
+                f"the safekeepers of {draft.name} that answer lack commits after {known}: "
+                f"bring the others back, or make the branch at {known}"
+            )
+        if stored.sealed_by:
+            return NotYet(f"a compute of {draft.name} to have the safekeepers confirm its last commits")
         return Impossible(
             f"{draft.name} is fenced, and may have commits after {known} that only a primary can confirm: "
             f"release it first, or make the branch at {known}"

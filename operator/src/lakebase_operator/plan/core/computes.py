@@ -129,6 +129,12 @@ def highest_commit_lsn_seen(draft: Draft, log: Log) -> Lsn:
     return max([*found, last_commit_lsn(draft)])
 
 
+def lacks_reported_commit(draft: Draft, log: Log) -> bool:
+    """Whether no answering safekeeper has the log up to the highest commit seen. An election would then give commits up."""
+    highest = highest_commit_lsn_seen(draft, log)
+    return all(acceptor.log.flush_lsn < highest for acceptor in log.acceptors.values())
+
+
 def _is_earlier(draft: Draft, name: str, report: ComputeReport) -> bool:
     """Whether the last report is from an earlier compute of this name, which may have belonged to another state."""
     member = draft.observed.members.get(name)

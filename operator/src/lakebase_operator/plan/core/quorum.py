@@ -65,6 +65,13 @@ class Log:
         """Whether a majority is fenced to exactly this term and writer."""
         return self.majority(lambda log: (log.term, log.writer) == (term, writer))
 
+    def is_end_known(self, term: int) -> bool:
+        """Whether `commit_lsn` is behind every commit that was acknowledged before `term`.
+
+        Such a commit is on a majority, and so on one of any majority that has this term and no WAL beyond `commit_lsn`.
+        """
+        return self.majority(lambda log: log.term == term and log.flush_lsn <= self.commit_lsn)
+
     def is_writer_silent(self, term: int, writer: str, silent_ms: int, *, or_never_heard: bool) -> bool:
         """Whether a majority is fenced to this writer and has not heard from it for `silent_ms`.
 

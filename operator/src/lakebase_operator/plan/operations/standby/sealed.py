@@ -7,11 +7,13 @@ The status keeps the seal, so no change of the manifest lifts the fence. After a
 from lakebase_operator.api.cluster import Declared, LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HandoverPhase, StreamStatus, sealed_text
+from lakebase_operator.plan.core.computes import lacks_reported_commit
 from lakebase_operator.plan.core.draft import Draft
-from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.seal import shipper_report
 from lakebase_operator.plan.model import RequestKind
+from lakebase_operator.plan.operations.standby.step_types import CommitLogEnd
 
 _READING = (RequestKind.PREVIEW, RequestKind.WAKE_STORAGE)
 
@@ -37,3 +39,18 @@ def notice_seal(draft: Draft, _log: Log) -> None:
         url = stored.stream.url if stored.stream else ""
         draft.grant(stream=StreamStatus(url=url, sealed_by=report.sealed_by, max_loss_ms=report.max_loss_ms))
         draft.event("StreamSealed", sealed_text(report.sealed_by), warning=True)
+
+
+def commit_log_end(draft: Draft, log: Log) -> None:
+    """Has the end of a sealed log committed, so that branches and exports have the last commits of a writer that was killed.
+
+    No writer will ever be elected for that. The term stays with `NOBODY`, so the fence stands throughout. Safekeepers may forget
+    the result in a restart, and the step is then repeated.
+    """
+    stored = draft.stored
+    if not stored.sealed_by or not stored.is_fenced or not log.is_fenced(stored.term, NOBODY):
+        return
+    if log.is_end_known(stored.term) or lacks_reported_commit(draft, log):
+        return
+    if name := next((grant.name for grant in stored.computes if draft.compute(grant.name)), ""):
+        draft.do(CommitLogEnd(name, stored.term))

@@ -140,6 +140,14 @@ StreamJob = StreamLookJob | SealJob | StandbyVerificationJob | EndStreamJob | Ca
 
 
 @dataclass(frozen=True)
+class CommitLogEnd:
+    """`POST /v1/commit-end` on one agent: an election in a term of no writer, which starts no PostgreSQL."""
+
+    member: str
+    term: int
+
+
+@dataclass(frozen=True)
 class CompareLogins:
     """Compares the stored passwords and the declared authority with the source's. It is no job: the platform does it."""
 
