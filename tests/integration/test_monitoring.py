@@ -12,6 +12,7 @@ import promql_parser
 import psycopg
 import pytest
 
+from lakebase_operator.api.stream import LOGINS_MATCH, STREAMING
 from lakebase_operator.naming import page_server, safekeeper
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.local import NAME, LocalLakebase, load, superuser_dsn
@@ -88,7 +89,8 @@ def test_an_alert_uses_existing_metrics_and_is_silent_in_a_healthy_lakebase(
     """
     for selector in selectors(promql_parser.parse(expression.text)):
         # A series is missing for a moment when its member answers a second late.
-        text = selector.prettify()
+        # Only a standby has the condition about logins. All conditions are exported alike.
+        text = selector.prettify().replace(LOGINS_MATCH, STREAMING)
         wait_for(text, lambda text=text: bool(prometheus.ask(text)))
 
     wait_for(f"the end of {expression.name}", lambda: not prometheus.ask(expression.text))
