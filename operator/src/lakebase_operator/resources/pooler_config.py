@@ -148,8 +148,7 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site, serves: 
             settings |= {f"{side}_tls_cert_file": place.certificate, f"{side}_tls_key_file": place.key}
         # A cancel request may reach any pooler, which passes it on. With all possible peers, scaling changes no file.
         numbers = {naming.pooler(cluster.metadata.name, ordinal): ordinal + 1 for ordinal in range(INSTANCES_MAX)}
-        places = {number: site.place(name, Role.POOLER) for name, number in numbers.items()}
-        lines = (f"{number} = host={peer.host} port={place.ports[serves]}\n" for number, peer in places.items())
+        lines = (f"{number} = {_peer(site, name, serves)}\n" for name, number in numbers.items())
         at_start["peer_id"], peers = str(numbers[member]), f"[peers]\n{''.join(lines)}\n"
     host, port = split_address(server)
     return (
@@ -159,6 +158,12 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site, serves: 
         + "".join(f"{name} = {value}\n" for name, value in sorted(settings.items()))
         + "".join(f"{AT_START}{name} = {value}\n" for name, value in at_start.items())
     )
+
+
+def _peer(site: Site, name: str, serves: Port) -> str:
+    """Returns where another pooler takes the cancel requests of this port."""
+    place = site.place(name, Role.POOLER)
+    return f"host={place.host} port={site.read_pooler(name)[0] if serves is Port.READ_ONLY else place.ports[serves]}"
 
 
 def _sessions(declared: Pooler) -> dict[str, str]:
