@@ -15,7 +15,7 @@ from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.local import NAME, LocalLakebase
 from lakebase_testing.regions import streaming_to
 from lakebase_testing.storage_faults import plain_file_instead
-from lakebase_testing.waiting import hold
+from lakebase_testing.waiting import hold, wait_for
 
 # A client notes an answer later than the server has sent it.
 ANSWER_SECONDS = 1
@@ -108,6 +108,8 @@ def test_region_that_is_cut_off_acknowledges_nothing_after_the_promotion(east: R
         west.up()
         with Inserters(lambda: dsn, threads=2) as inserters:
             inserters.wait_more(10)
+            shipper, written_ms = east.lakebase.admin(shipper_name(NAME)), time.time() * 1000
+            wait_for("rows in the stream", lambda: int(str(shipper.get("/v1/status")["complete_ms"] or 0)) > written_ms)
             with east.cut_off():
                 said = west.command("promote", "--yes").stdout
                 with west.connect() as connection:
