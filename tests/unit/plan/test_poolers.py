@@ -69,7 +69,7 @@ def test_clients_do_not_wait_for_a_pod_that_is_refused() -> None:
 
     world = serving(pooler={}, compute={"replicas": 0})
     before = world.agents["demo-0"].instance
-    world.steps = platform = Refusing(world.rules, world.jobs)
+    world.steps = platform = Refusing(world.rules, world.jobs, world.sizes)
     CHANGES["setting"](world)
     world.until("paused", lambda: is_paused(world))
     assert (platform.refusals, world.agents["demo-0"].instance) == (0, before)
