@@ -116,7 +116,7 @@ def test_a_commit_that_stopped_a_failover_is_not_forgotten_by_a_fence() -> None:
     assert (again.failover, again.is_fenced, again.commit_lsn) == (None, True, "2/0")
 
 
-@pytest.mark.parametrize("kind", [kind for kind in RequestKind if kind is not RequestKind.WAKE_STORAGE])
+@pytest.mark.parametrize("kind", sorted(set(RequestKind) - {RequestKind.WAKE_STORAGE, RequestKind.RESTART}))
 def test_a_request_is_refused_while_it_is_fenced(kind: RequestKind) -> None:
     """A waiting request would be carried out at the release, when no person expects it any more."""
     world = fenced()
@@ -125,6 +125,15 @@ def test_a_request_is_refused_while_it_is_fenced(kind: RequestKind) -> None:
 
     assert [event.reason for event in decided.events] == ["RequestRefused"]
     assert decided.status.last_request == "r1"
+
+
+def test_a_restart_begins_while_it_is_fenced() -> None:
+    """It needs no primary, and so does not wait for the release."""
+    world = fenced()
+
+    decided = plan(world.cluster, replace(look(world), request=Request("r1", RequestKind.RESTART)))
+
+    assert ([event.reason for event in decided.events], decided.status.is_fenced) == (["RolloutStarted"], True)
 
 
 def test_a_fence_uses_a_new_term_when_a_safekeeper_has_another_writer() -> None:
