@@ -439,7 +439,8 @@ def test_a_declaration_without_effect_yet_can_be_corrected(
     path: str, value: object, state: dict[str, bool], is_taken: bool
 ) -> None:
     """Once, a mistake in `postInitSQL` could not be corrected, although no statement had run."""
-    problems = check_change(read_cluster(EXAMPLE).spec, parse_cluster(with_spec(path, value)).spec, **state)
+    before, after = read_cluster(EXAMPLE).spec, parse_cluster(with_spec(path, value)).spec
+    problems = check_change(before, after, stream=None, **state)
 
     assert (problems == []) is is_taken
 
