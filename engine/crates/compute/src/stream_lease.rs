@@ -53,7 +53,7 @@ struct Renewer {
     declared: Option<Declared>,
     is_file_bad: bool,
     lease: Lease,
-    /// Made anew after a failure, so that it has the present certificate.
+    /// The HTTP client for the shipper. A failed request drops it, so that the next one uses a renewed certificate.
     client: Option<Client>,
     /// When this agent last needed no lease.
     free_at: Instant,
