@@ -15,6 +15,9 @@ from lakebase_testing.operator_scene import LONG_AGO, SHOP, certified, scene
 NAME = "demo-1"
 POD = f"{SHOP}/pods/{NAME}"
 LEAST, LARGE, MOST = Size(250, 1 << 30), Size(2000, 8 << 30), Size(4000, 16 << 30)
+FIXED_AT_LEAST: Object = {
+    "resources": {"requests": {"cpu": "250m", "memory": "1Gi"}, "limits": {"cpu": "4", "memory": "16Gi"}}
+}
 
 
 def ranges(most_cpu: object = 4) -> Object:
@@ -133,3 +136,25 @@ def test_running_compute_gets_autoscale_in_place_and_keeps_its_size(store: ApiIn
 
     member = seen(store, ranges())
     assert (is_current(member), member.requests) == (True, ObservedRequests(LARGE, LARGE, MOST))
+    resize = seen(store, FIXED_AT_LEAST).resize
+    assert resize is not None
+    assert resize.lowers_memory_limit, "its buffers are those of 8Gi"
+
+
+@pytest.mark.parametrize("first", [ranges(), ranges(3), FIXED_AT_LEAST])
+def test_grown_requests_are_given_back_in_place_when_autoscale_ends(store: ApiInMemory, first: Object) -> None:
+    """Regression: with `resources` at the same `min` and `max`, the pod counted as current, and kept its requests for good."""
+    start(store, first)
+    if seen(store, ranges()).resize is not None:
+        seen(store, ranges(), resizes=True)
+    seen(store, ranges(), LARGE)
+    report(store, specified(store))
+
+    resize = seen(store, FIXED_AT_LEAST).resize
+    assert resize is not None
+    assert (resize.state, resize.lowers_memory_limit) == (ResizeState.NOT_ASKED, False)
+    seen(store, FIXED_AT_LEAST, resizes=True)
+    report(store, specified(store))
+
+    assert (specified(store)["requests"]["cpu"], specified(store)["requests"]["memory"]) == ("250m", "1Gi")
+    assert is_current(seen(store, FIXED_AT_LEAST))

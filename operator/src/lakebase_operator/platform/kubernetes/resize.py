@@ -50,6 +50,8 @@ class _Note(BaseModel, frozen=True):
     refusal: str = ""
     is_as_started: bool = False
     """No other resources were declared since; only requests that follow the load have changed."""
+    scaled: tuple[str, ...] = ()
+    """The resources whose requests may have followed the load, and so differ from `asked`."""
 
 
 def is_as_declared(pod: Object, declared: Template, now: datetime) -> bool:
@@ -68,15 +70,24 @@ def is_as_declared(pod: Object, declared: Template, now: datetime) -> bool:
 def resize_of(pod: Object, declared: Template, now: datetime) -> ObservedResize | None:
     """Returns how far the resize of a compute is; None if it has the declared resources, or differs in more than those."""
     started, note = _started_with(pod, declared), _note(pod)
-    if started is None or ((note is None or note.is_as_started) and started == declared.resources):
+    if started is None or (note is None and started == declared.resources):
         return None
     revision = annotations(pod).get(naming.ANNOTATION_REVISION, "")
     wanted, specified = _declared_size(declared.resources), _size(compute_container(pod))
     wanted = {key: value for key, value in wanted.items() if key not in _scaled(declared)}
-    if note is None or note.answered_at is None or note.asked != declared.resources:
+    scaled = [("requests", name) for name in note.scaled] if note is not None else []
+    # `resources` with the quantities of `autoscale` declare the same pod, but not the requests that have grown since.
+    stays_grown = not _has(specified, {key: wanted[key] for key in scaled if key in wanted})
+    if note is not None and note.is_as_started and started == declared.resources and not stays_grown:
+        return None
+    if note is None or note.answered_at is None or note.asked != declared.resources or stays_grown:
         limit, before = wanted.get(_MEMORY_LIMIT), specified.get(_MEMORY_LIMIT)
         lowers = limit is not None and (before is None or parse_quantity(limit) < parse_quantity(before))
         request, requested = wanted.get(_MEMORY_REQUEST), specified.get(_MEMORY_REQUEST)
+        if note is not None and _MEMORY_REQUEST in scaled:
+            # The buffers have not followed the load.
+            declarations = (_declared_size(each).get(_MEMORY_REQUEST, "0") for each in (started, note.asked))
+            requested = max(declarations, key=parse_quantity)
         # The buffers, which only a restart gives back, may be larger than the new request.
         lowers |= bool(
             request
@@ -108,7 +119,7 @@ async def resize(writer: ObjectWriter, step: ResizeMember, declared: Template) -
         return
     # Note first: once the pod's spec has changed, nothing else tells what its digest stands for.
     before = _note(pod) or _Note(started=started, asked=started)
-    pod = await _write_note(writer, pod, _Note(started=started, asked=before.asked))
+    pod = await _write_note(writer, pod, _Note(started=started, asked=before.asked, scaled=before.scaled))
     resized, refusal = _resized(pod, before, declared), ""
     wanted, specified = _size(compute_container(resized)), _size(compute_container(pod))
     try:
@@ -119,16 +130,22 @@ async def resize(writer: ObjectWriter, step: ResizeMember, declared: Template) -
         if not (error.is_refusal or error.status == HTTPStatus.NOT_FOUND):
             raise
         refusal = refusal_of(error)
-    answered = _Note(started=started, asked=declared.resources, answered_at=api.now(), refusal=refusal)
+    answered = _Note(
+        started=started, asked=declared.resources, answered_at=api.now(), refusal=refusal, scaled=declared.scaled
+    )
     await _write_note(writer, pod, answered)
 
 
 async def note_start(writer: ObjectWriter, pod: Object, declared: Template) -> Object:
-    """Returns the pod with a note of what its digest stands for, before its requests first change. Raises: ApiFailed."""
+    """Returns the pod with a note of what its digest stands for, and of the requests that are to change. Raises: ApiFailed."""
     started = _started_with(pod, declared)
-    if started is None or _note(pod) is not None:
+    if started is None:
         return pod
-    return await _write_note(writer, pod, _Note(started=started, asked=started, is_as_started=True))
+    note = _note(pod) or _Note(started=started, asked=started, is_as_started=True)
+    added = tuple(name for name in declared.scaled if name not in note.scaled)
+    if not added:
+        return pod
+    return await _write_note(writer, pod, note.model_copy(update={"scaled": (*note.scaled, *added)}))
 
 
 def refusal_of(error: ApiFailed) -> str:
