@@ -113,6 +113,11 @@ def test_a_certificate_logs_in_its_own_role_only(lakebase: LocalLakebase) -> Non
     assert "no such user" in login(certified(lakebase, "shop_reader", dsn=lakebase.dsn(pooler=True)))
 
 
+def test_psql_logs_in_with_the_certificate_of_the_role_that_is_named(lakebase: LocalLakebase) -> None:
+    """Regression: it offered none, and was refused."""
+    assert lakebase.command("psql", "--user", "shop_reader", "-XAtc", "select session_user").stdout == "shop_reader\n"
+
+
 @pytest.mark.promise("A role's client certificate logs in as that role, and opens nothing else")
 def test_a_role_named_operator_gains_nothing_at_members(lakebase: LocalLakebase) -> None:
     """Members trust the authority that has issued it."""

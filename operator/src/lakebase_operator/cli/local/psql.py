@@ -5,6 +5,7 @@ import signal
 from dataclasses import replace
 from pathlib import Path
 
+from lakebase_operator import naming
 from lakebase_operator.cli.foreground import run_in_foreground
 from lakebase_operator.cli.local.dsn import find_login
 from lakebase_operator.platform.local.directory import Directory
@@ -73,10 +74,21 @@ def _login(
     if login.user:
         # As defaults, so that `psql DATABASE` works.
         environment |= {"PGUSER": login.user, "PGDATABASE": login.dbname}
+    if user is not None and not directory.branch:
+        environment |= _certificate(directory, user)
     if login.password:
         # Every user of the machine can read a command line, but not an environment.
         environment["PGPASSWORD"] = login.password
     return options, environment
+
+
+def _certificate(directory: Directory, user: str) -> dict[str, str]:
+    """Returns the variables that name a role's client certificate; none if it has none."""
+    # Imported late: an ordinary session needs no models.
+    from lakebase_operator.resources.client_tls import certificate_name
+
+    files = directory.secrets / naming.client_certificate(directory.settings().name, certificate_name(user))
+    return {"PGSSLCERT": str(files / "tls.crt"), "PGSSLKEY": str(files / "tls.key")} if files.is_dir() else {}
 
 
 def _as_superuser(directory: Directory, program: str, passed_on: tuple[str, ...], environment: dict[str, str]) -> int:
