@@ -68,6 +68,25 @@ def test_lakebase_recreated_with_the_same_name_is_managed() -> None:
     asyncio.run(replace())
 
 
+def test_deleted_lakebase_keeps_no_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The answer to a write of its status may arrive while its reconciler stops. Its rollout would hold up all others."""
+    monkeypatch.setenv("LAKEBASE_ROLLOUTS_AT_ONCE", "1")
+    rollout = {"engineImage": "image", "progressMs": 1, "problem": "no such image"}
+    failed: Object = {**lakebase("u"), "status": {"maintenance": {"rollout": rollout}}}
+
+    async def delete() -> None:
+        async with looked_after(ApiInMemory()) as fleet:
+            await fleet.seen(failed, False)
+            assert fleet.turns.stopped_by() == "shop/demo"
+
+            asyncio.get_running_loop().call_soon(fleet.turns.seen, failed)
+            await fleet.seen(failed, True)
+
+            assert fleet.turns.stopped_by() == ""
+
+    asyncio.run(delete())
+
+
 def test_lakebase_deleted_without_an_event_is_dropped() -> None:
     """If a deletion between two watches were missed, the operator would recreate pods as fast as they are garbage-collected."""
     store, path = ApiInMemory(), "/apis/lakebase.dev/v1alpha1/namespaces/shop/lakebaseclusters/demo"

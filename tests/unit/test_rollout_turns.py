@@ -37,7 +37,7 @@ def lakebase(name: str, state: Object, version: int = 1, ignored: str = "", *, i
 
 def started(*found: Object) -> Turns:
     """A new operator that allows two at once, and has seen `found` and the waiting lakebases b and c."""
-    turns = Turns(2)
+    turns = Turns(2, "new")
     for each in (*found, lakebase("b", WANTS), lakebase("c", WANTS)):
         turns.seen(each)
     assert not turns.offer("b"), "a lakebase that the watch has not reported yet may have a turn"
@@ -73,6 +73,15 @@ def test_a_failed_rollout_stops_the_others(stuck: Object, later: Object | None) 
         turns.seen(later)
 
     assert (turns.offer("b"), turns.stopped_by()) == (True, "")
+
+
+def test_the_remedies_work_for_a_rollout_of_an_earlier_image() -> None:
+    """Regression: a paused lakebase stopped all others despite another image, and despite the annotation that they advised."""
+    earlier: Object = {"rollout": {"engineImage": "older", "problem": "no such image"}}
+
+    assert started(lakebase("a", earlier, is_paused=True)).offer("b")
+    assert started(lakebase("a", earlier, ignored="new")).offer("b")
+    assert not started(lakebase("a", earlier)).offer("b"), "it is about to take the new image"
 
 
 @pytest.mark.parametrize("is_stored", [True, False])

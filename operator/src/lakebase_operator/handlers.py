@@ -78,7 +78,7 @@ class Fleet(Collector):
         self._settings = settings
         self.objects = Objects(api, settings.namespaces, self._changed)
         self.nodes = Nodes(api)
-        self.turns = Turns(settings.rollouts_at_once)
+        self.turns = Turns(settings.rollouts_at_once, settings.pods.engine_image)
         self._reconcilers: dict[tuple[str, str], tuple[str, ClusterReconciler, asyncio.Task[None]]] = {}
         self._branches: dict[tuple[str, str], tuple[BranchReconciler, asyncio.Task[None]]] = {}
         # The tasks of deleted Branches, until they have cleaned up.
@@ -109,11 +109,12 @@ class Fleet(Collector):
             return
         if known is not None and (is_gone or known[0] != uid or known[2].done()):
             del self._reconcilers[key]
-            if known[0] != uid:
-                self.turns.gone(known[0])
             self._wake_branches(*key)
             known[2].cancel()
             await asyncio.wait({known[2]})
+            if is_gone or known[0] != uid:
+                # Until now, the answer to a write of its status could bring its turn back, which nothing would end.
+                self.turns.gone(known[0])
             known = None
         if known is not None:
             known[1].seen(found)

@@ -60,7 +60,7 @@ class KubernetesPlatform:
         self._declared = declared
         self._objects = objects
         self._family = family
-        self._turns = turns or Turns(0)
+        self._turns = turns or Turns(0, settings.pods.engine_image)
         # What the last observation was compared with, and so what the steps of its plan bring about.
         self._held: Held | None = None
         self._previous = PreviousSpec(found, settings.pods, host.found if host is not None else None)

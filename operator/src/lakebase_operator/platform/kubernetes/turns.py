@@ -29,9 +29,10 @@ class _Lakebase:
 class Turns:
     """The turns of one operator, by the UID of each LakebaseCluster."""
 
-    def __init__(self, at_once: int) -> None:
-        """at_once: how many lakebases may have a turn; 0 for no limit."""
+    def __init__(self, at_once: int, engine_image: str) -> None:
+        """at_once: how many lakebases may have a turn; 0 for no limit. engine_image: the chart's."""
         self.at_once = at_once
+        self._engine_image = engine_image
         self.knows_all = False
         """All lakebases have been listed. Before that no turn is offered: a watch reports them one by one."""
         self._lakebases: dict[str, _Lakebase] = {}
@@ -45,11 +46,14 @@ class Turns:
         state = cast("Object", status_of(found).get("maintenance") or {})
         rollout = cast("Object", state.get("rollout") or {})
         image, is_paused = rollout.get("engineImage"), bool(cast("Object", found["spec"]).get("paused"))
+        # The status of a paused lakebase keeps naming an image that the chart has replaced, and so may that of a failed one.
+        is_ignored = annotations(found).get(naming.ANNOTATION_IGNORE_ROLLOUT) in (image, self._engine_image)
+        is_overtaken = is_paused and image != self._engine_image
         known = self._lakebases[uid] = _Lakebase(
             version(found),
             f"{meta['namespace']}/{meta['name']}",
             wants_turn=bool(state.get("wantsTurn")) and not is_paused,
-            has_turn=bool(image) and annotations(found).get(naming.ANNOTATION_IGNORE_ROLLOUT) != image,
+            has_turn=bool(image) and not is_ignored and not is_overtaken,
             is_stuck=is_paused or bool(rollout.get("problem")),
         )
         if not known.wants_turn:
