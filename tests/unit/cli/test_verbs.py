@@ -154,8 +154,21 @@ def test_restart_returns_once_it_is_set_for_the_window(scene: Scene) -> None:
 
     assert re.search(r"a restart waits for the window\. `.*restart.* --now` does not wait", shown)
     assert (scene.request().kind, scene.request().to, scene.seconds) == (RequestKind.RESTART, "", 1)
-    # Regression: it said that no request is pending.
-    assert "accepted the restart, which waits for the window" in scene.type("cancel", expected=1)
+
+
+def test_cancel_withdraws_a_restart_that_waits_for_the_window(scene: Scene) -> None:
+    """The operator has taken up that request long ago, so this needs another. A second `cancel` must not withdraw the first."""
+    waits: Object = {"maintenance": {"requested": "earlier"}}
+    scene.write(**waits)
+    assert "has not taken up the cancellation" in scene.type("cancel", expected=1)
+
+    scene.operator = lambda asked: {"lastRequest": asked}
+    assert scene.type("cancel") == "the restart is withdrawn\n"
+    assert scene.request().kind is RequestKind.CANCEL_RESTART
+
+    scene.write(lastRequest=scene.request().id, **waits)
+    scene.operator = lambda asked: {"lastRequest": asked, "refusal": {"request": asked, "problem": "too late"}}
+    assert "was not cancelled: too late" in scene.type("cancel", expected=1)
 
 
 def test_restart_now_waits_for_the_last_member(scene: Scene) -> None:

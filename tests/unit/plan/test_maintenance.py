@@ -230,6 +230,33 @@ def test_a_change_of_the_manifest_needs_no_turn() -> None:
     assert (set(world.members.images.values()), state(world).wants_turn) == ({OLD}, True)
 
 
+def test_a_fenced_lakebase_takes_its_turn_and_gives_it_back() -> None:
+    """Regression: it waited for ever for its healthy members to be healthy."""
+    world = serving(compute={"replicas": 1})
+    world.declare(fenced=True)
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+
+    world.maintenance.has_turns, world.maintenance.image = True, NEW
+
+    world.until("begun", lambda: state(world).rollout)
+    world.until("finished", lambda: not state(world).rollout)
+    assert (set(world.members.images.values()), world.status.phase) == ({NEW}, "Fenced")
+
+
+def test_an_unhealthy_lakebase_gets_the_new_image_only_by_the_restart_that_it_advises() -> None:
+    """A turn would stop all others. But the present image may be the cause, and then waiting never ends."""
+    world = serving()
+    world.operators[0].cut_off.add("demo-sk-0")
+    world.until("degraded", lambda: world.status.reason("SafekeeperMissing"), ticks=10)
+    world.maintenance.has_turns, world.maintenance.image = True, NEW
+    assert not restarted(world.rounds(5))
+    assert "`restart --now`" in state(world).waits_for
+
+    world.ask(RequestKind.RESTART, NOW)
+
+    world.until("applied", lambda: NEW in world.members.images.values())
+
+
 def test_a_rollout_that_stalls_has_failed_until_it_gets_on() -> None:
     """Page servers do not restart while object storage is away."""
     world = serving()
@@ -283,3 +310,22 @@ def test_restart_waits_for_the_window_unless_it_is_for_now() -> None:
 
     assert state(world) == MaintenanceStatus(held=state(world).held)
     assert set(world.members.images.values()) == {NEW}
+
+
+def test_a_restart_can_be_cancelled_until_it_begins() -> None:
+    """The command that has asked for it is told, and does not report a restart."""
+    world = serving(maintenance=WINDOW)
+    asked = world.ask(RequestKind.RESTART)
+    world.rounds(2)
+
+    world.ask(RequestKind.CANCEL_RESTART)
+    world.rounds(2)
+    world.now += HOUR_MS
+
+    assert not restarted(world.rounds(10))
+    assert (state(world).waiting, world.status.refusal and world.status.refusal.request) == ((), asked.id)
+    world.ask(RequestKind.RESTART)
+    world.rounds(2)
+    late = world.ask(RequestKind.CANCEL_RESTART)
+    assert restarted(world.rounds(10))
+    assert (world.status.refusal and world.status.refusal.request) == late.id

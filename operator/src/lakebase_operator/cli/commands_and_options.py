@@ -644,7 +644,7 @@ def _operations(on: _Platform) -> list[Verb]:
         on.verb(
             "cancel",
             "requests:cancel",
-            "Cancel a requested switchover, failover, restore, upgrade or backup that has not begun",
+            "Cancel a requested switchover, failover, restart, restore, upgrade or backup that has not begun",
         ),
         on.verb(
             "promote",

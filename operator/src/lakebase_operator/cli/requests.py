@@ -97,12 +97,14 @@ def wake_storage(target: Target, person: Person, *, prolongs: bool = True) -> Cl
 def cancel(target: Target, person: Person) -> None:
     """The verb `cancel`. Raises: CommandFailed if the operator was quicker."""
     request = _pending(target, target.read_request())
+    if request is None and (state := target.read_status().maintenance) is not None and state.requested:
+        request = Request(str(uuid.uuid4()), RequestKind.CANCEL_RESTART, asked_ms=person.now_ms())
+        submit(target, person, request)
     if request is None:
-        if (state := target.read_status().maintenance) is not None and state.requested:
-            raise CommandFailed(
-                f"too late to cancel: the operator has accepted the restart, which waits for {state.waits_for}"
-            )
         person.tell("no request is pending")
+        return
+    if request.kind is RequestKind.CANCEL_RESTART:
+        _await_cancelled_restart(target, person, request)
         return
     if not withdraw(target, person, request):
         raise CommandFailed(
@@ -135,6 +137,18 @@ def withdraw(target: Target, person: Person, request: Request) -> bool:
             return False
         person.pause()
     return True
+
+
+def _await_cancelled_restart(target: Target, person: Person, request: Request) -> None:
+    deadline = person.seconds() + ANSWER_SECONDS
+    for status, is_taken in follow(target, person, request):
+        if status.refusal is not None and status.refusal.request == request.id:
+            raise CommandFailed(f"the restart was not cancelled: {status.refusal.problem}")
+        if is_taken:
+            person.tell("the restart is withdrawn")
+            return
+        if person.seconds() > deadline:
+            raise CommandFailed("the operator has not taken up the cancellation yet: check that it runs")
 
 
 def _names(status: ClusterStatus, request: Request) -> bool:

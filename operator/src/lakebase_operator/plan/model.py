@@ -324,6 +324,8 @@ class RequestKind(StrEnum):
     FAILOVER = "failover"
     RESTART = "restart"
     """`to` is `now` if it is not to wait for the maintenance window."""
+    CANCEL_RESTART = "cancel-restart"
+    """Withdraws a restart that the operator has accepted, and that still waits."""
     PREVIEW = "preview"
     """Says in `status.restoreAnswer` what a restore would lose, and changes nothing."""
     RESTORE = "restore"

@@ -7,13 +7,14 @@ members, further changes do not wait, since one of them may be the cure.
 from lakebase_operator import naming
 from lakebase_operator.api.maintenance import NOW, Held, MaintenanceStatus, Rollout
 from lakebase_operator.api.point_in_time import format_time
+from lakebase_operator.api.status import Refusal
 from lakebase_operator.plan.branch.rollout import first_unhealthy
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import has_primary
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.plan.core.requests import pending_request
-from lakebase_operator.plan.model import RequestKind
+from lakebase_operator.plan.core.requests import pending_request, refuse
+from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.operations.maintenance.held import changes_between, declared_values, held_values
 from lakebase_operator.resources.member_manifest import digest
 
@@ -27,8 +28,8 @@ _MISSING = ("SafekeeperMissing", "AgentUnreachable", "ObjectStorageFails")
 _RESTART = "the requested restart"
 
 
-def begin_rollout(draft: Draft, _log: Log) -> None:
-    """Takes up a request for a restart, and lets the changes go ahead that may. Call it after `roll_out`."""
+def begin_rollout(draft: Draft, log: Log) -> None:
+    """Takes up or cancels a request for a restart, and lets the changes go ahead that may. Call it after `roll_out`."""
     state, fleet = draft.stored.maintenance or MaintenanceStatus(), draft.observed.fleet
     held = wanted = None
     if draft.kind is Kind.MAIN:
@@ -36,14 +37,17 @@ def begin_rollout(draft: Draft, _log: Log) -> None:
     requested, is_urgent = state.requested, False
     if request := pending_request(draft, RequestKind.RESTART):
         draft.note(last_request=request.id)
-        requested, is_urgent = digest(request.id), request.to == NOW
+        requested, is_urgent = request.id, request.to == NOW
+    elif request := pending_request(draft, RequestKind.CANCEL_RESTART):
+        _cancel(draft, request, requested)
+        requested = ""
     obstacle, until = ("", "") if is_urgent else _obstacle(draft)
     # A lakebase that is being made has no clients, and may need the change to get through. A rebuilt status has no attempts.
     is_new = draft.is_bootstrapping and draft.stored.bootstrap.import_attempts > 0
     rollout, begun, waiting, wants_turn = state.rollout, list[str](), list[str](), False
     engine_image = rollout.engine_image if rollout else ""
     if held is not None and wanted is not None:
-        wants_turn = not obstacle and held.engine_image != wanted.engine_image and _is_well(draft)
+        wants_turn = not obstacle and held.engine_image != wanted.engine_image and _is_well(draft, log)
         has_turn = not fleet.has_turns or (wants_turn and fleet.has_turn) or (is_urgent and not fleet.stopped_by)
         takes_engine = is_new or bool(engine_image) or (has_turn and not obstacle)
         taken = Held(engine_image=wanted.engine_image if takes_engine else held.engine_image, spec=wanted.spec)
@@ -59,7 +63,7 @@ def begin_rollout(draft: Draft, _log: Log) -> None:
         # This plan has compared the members with the former values, and commands must not take its status for the end.
         draft.differences = (*(draft.differences or ()), "restarts are about to begin")
     if (begun and not is_new) or _RESTART in begun:
-        mark = requested if _RESTART in begun else rollout.mark if rollout else ""
+        mark = digest(requested) if _RESTART in begun else rollout.mark if rollout else ""
         rollout = Rollout(engine_image=engine_image, mark=mark, progress_ms=draft.observed.now_ms)
         draft.event("RolloutStarted", f"members restart for {', '.join(begun)}"[:MESSAGE_CHARACTERS])
     _note(
@@ -101,6 +105,14 @@ def follow_rollout(draft: Draft, log: Log) -> None:
             draft.event("RolloutFailed", problem, warning=True)
 
 
+def _cancel(draft: Draft, request: Request, requested: str) -> None:
+    """Answers both requests: the command that asked for the restart may still wait for it."""
+    if requested:
+        draft.note(last_request=request.id, refusal=Refusal(request=requested, problem="it was cancelled"))
+    else:
+        refuse(draft, request, "no restart waits any more")
+
+
 def _obstacle(draft: Draft) -> tuple[str, str]:
     """What keeps a rollout from beginning, and the time at which the window opens if it is that; both empty if nothing does."""
     window, now_ms = draft.spec.maintenance, draft.observed.now_ms
@@ -116,16 +128,19 @@ def _without_changes(held: Held, wanted: Held) -> Held:
     return held.but(spec=held.spec.but(compute_resources=wanted.spec.compute_resources))
 
 
-def _is_well(draft: Draft) -> bool:
+def _is_well(draft: Draft, log: Log) -> bool:
     stored = draft.stored
-    return stored.holds("Ready") and not draft.outdated and not any(map(stored.reason, (*_TROUBLES, *_MISSING)))
+    # A fenced lakebase is never `Ready`, and one that a standby has replaced stays fenced for good.
+    is_up = stored.holds("Ready") or (stored.holds("Fenced") and not first_unhealthy(draft, log))
+    return is_up and not draft.outdated and not any(map(stored.reason, (*_TROUBLES, *_MISSING)))
 
 
 def _turn(draft: Draft, *, wants_turn: bool) -> str:
     """What a new engine image waits for while the window is open."""
     fleet = draft.observed.fleet
     if not fleet.stopped_by:
-        return "its turn among the operator's lakebases" if wants_turn else "all members to be healthy"
+        unwell = "all members to be healthy. If that image is the cure, `restart --now` applies it"
+        return "its turn among the operator's lakebases" if wants_turn else unwell
     namespace, _, name = fleet.stopped_by.partition("/")
     return (
         f"the rollout of {fleet.stopped_by}, which has failed or is paused. Repair that lakebase, set another images.engine in "
