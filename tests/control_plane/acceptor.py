@@ -36,6 +36,8 @@ class Acceptor:
     disk: str
     up: bool = True
     has_log: bool = False
+    is_damaged: bool = False
+    """The disk has the log's files, but they cannot be opened: `has_log` is false."""
     postgres_major: int = 17
     known: tuple[str, int] = "", 0
     """The disk on which the log was created, and the generation of its configuration at that time."""
@@ -105,6 +107,8 @@ class Acceptor:
         """Creates the log; does nothing if it exists."""
         if self.has_log:
             return
+        if self.is_damaged:
+            raise Refused("damaged")
         if not self._is_listed(configuration):
             raise Refused("not_a_member")
         joins = all(member.disk != self.disk for member in configuration.members)

@@ -75,4 +75,11 @@ class Safekeeper:
             for branch, acceptor in self.logs.items()
             if only in ("", branch)
         )
-        return SafekeeperReport(self.member, self.disk, "io_uring", logs, (), self.is_full, True, self.default_branch)
+        damaged = tuple(
+            (Identity(cluster=cluster, branch=branch), "the control file is damaged")
+            for branch, acceptor in self.acceptors.items()
+            if acceptor.is_damaged and only in ("", branch)
+        )
+        return SafekeeperReport(
+            self.member, self.disk, "io_uring", logs, damaged, self.is_full, True, self.default_branch
+        )

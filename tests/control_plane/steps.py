@@ -21,6 +21,7 @@ from lakebase_operator.plan.branch_model import (
     ShareLayers,
 )
 from lakebase_operator.plan.client_model import CloseBranchPorts, PausePooler, ProxyStep, ResumePooler, SetRoute
+from lakebase_operator.plan.core.quorum import all_members
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import (
     CreateLog,
@@ -149,6 +150,11 @@ class Steps:
                 acceptor.postgres_major = step.postgres_major
                 acceptor.shards = dict.fromkeys(step.shards, 0)
                 acceptor.failed = acceptor.is_disk_broken = safekeeper.is_disk_broken
+            return None
+        if isinstance(step, DeleteLog) and acceptor.is_damaged:
+            if any(it.disk == acceptor.disk for it in all_members(self.members.configuration(branch))):
+                raise Violation(f"{step.member} deletes a damaged log while it is a member")
+            acceptor.is_damaged = False
             return None
         if not acceptor.has_log:
             raise Refused("no_log")

@@ -286,17 +286,17 @@ def test_children_of_different_parents_keep_to_the_limit(monkeypatch: pytest.Mon
     assert [branch.status.phase for branch in world.branches.values()] == [*["Ready"] * 4, "Refused"]
 
 
-@pytest.mark.parametrize("count", [3, 5])
-def test_safekeeper_that_lost_only_the_log_of_a_branch_joins_it_again(count: int) -> None:
+@pytest.mark.parametrize(("count", "is_damaged"), [(3, False), (5, False), (3, True), (5, True)])
+def test_safekeeper_that_lost_only_the_log_of_a_branch_joins_it_again(count: int, is_damaged: bool) -> None:
     """Regression: a restore had given the safekeeper a new main log, so the lakebase did not replace it. The branch asked it for
-    ever to create the lost log, which a member must refuse, and lived on with one copy less.
+    ever to create the lost or damaged log, which a member must refuse, and lived on with one copy less.
     """
     world = serving(safekeepers={"count": count})
     branch = world.declare_branch("a")
     world.converge()
     assert branch.status.identity is not None
     log = world.safekeepers["demo-sk-2"].acceptor(branch.status.identity.branch)
-    log.has_log, log.entries, log.configuration = False, [], None
+    log.has_log, log.is_damaged, log.entries, log.configuration = False, is_damaged, [], None
 
     until(world, lambda: bool(log.entries))
     world.converge()

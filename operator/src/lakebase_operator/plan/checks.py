@@ -116,8 +116,8 @@ def _acts_on_what_is_stored(stored: ClusterStatus, acts: Sequence[Step]) -> str:
                 if step.branch not in stored.removing:
                     return f"{step.member} is told to remove a branch whose removal was not granted"
             case DeleteLog():
-                if step.identity == stored.identity:
-                    return f"{step.member} is told to delete the log that serves"
+                if step.identity == stored.identity and any(it.name == step.member for it in stored.safekeepers):
+                    return f"{step.member} is told to delete a log that it serves"
             case SetMain():
                 restore = stored.restore
                 if restore is None or (restore.phase, restore.branch) != (RestorePhase.COMMIT, step.branch):

@@ -19,6 +19,7 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import Condition, Configuration, ConfigurationMember, Grants, SafekeeperGrant
 from lakebase_operator.naming import safekeeper
+from lakebase_operator.plan.branch_model import DeleteLog
 from lakebase_operator.plan.cluster.branch_list import is_removed
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import is_given_up
 from lakebase_operator.plan.cluster.spreading import begin_move, makes_way
@@ -123,15 +124,23 @@ def _follow_lender(draft: Draft, log: Log, present: Configuration) -> None:
     """Grants a joint configuration one member closer to the lakebase's, and gives the log to members that never had it.
 
     A member that has lost only this log stays with the lakebase. It leaves this log, and then joins it again.
+    A damaged copy is deleted in between, when the other members have committed without it.
     """
     stored, lent = draft.stored, lent_safekeepers(draft)
+    damaged = {grant.disk for grant in lent if _has_damaged_log(draft, grant)}
     for grant in lent:
         report = draft.safekeeper(grant.name)
-        if _is_in(present.members, grant) and report is not None and _has_lost_log(draft, report):
+        if (
+            grant.disk not in damaged
+            and _is_in(present.members, grant)
+            and report is not None
+            and _has_lost_log(draft, report)
+        ):
             # The safekeeper was away when the log was created. One that had the log and lost it refuses this step.
             _create_joining(draft, log, grant, present)
     refusals = (step for step, outcome in draft.outcomes(CreateLog) if outcome.word == "lost")
     lost = {step.disk for step in refusals if (step.identity, step.configuration) == (stored.identity, present)}
+    lost |= damaged
     if not lent or (has_lenders_members(stored, draft.lender) and not lost):
         return
     joining = [grant for grant in lent if not _is_in(present.members, grant)][:1]
@@ -141,6 +150,9 @@ def _follow_lender(draft: Draft, log: Log, present: Configuration) -> None:
     leaving = sorted(former, key=lambda grant: grant.disk in log.acceptors)[:1]
     if any(draft.safekeeper(grant.name) is None for grant in joining):
         draft.wait(f"safekeepers: waits for {joining[0].name} to answer")
+    elif any(grant.disk in damaged for grant in joining):
+        draft.do(DeleteLog(joining[0].name, draft.identity))
+        draft.wait(f"safekeepers: {joining[0].name} deletes its damaged copy of the log, and then gets a new one")
     elif any(not _is_quorum_without(log, present, grant) for grant in leaving):
         draft.wait(f"safekeepers: {leaving[0].name} is removed as soon as enough others work without it")
     else:
@@ -396,6 +408,11 @@ def _cannot_join(draft: Draft, grant: SafekeeperGrant) -> bool:
 def _has_lost_log(draft: Draft, report: SafekeeperReport) -> bool:
     identity = draft.stored.identity
     return not any(log.identity == identity for log in report.logs)
+
+
+def _has_damaged_log(draft: Draft, grant: SafekeeperGrant) -> bool:
+    report = draft.safekeeper(grant.name)
+    return report is not None and any(identity == draft.stored.identity for identity, _ in report.damaged)
 
 
 def _is_quorum_without(log: Log, present: Configuration, lost: SafekeeperGrant) -> bool:
