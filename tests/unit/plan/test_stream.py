@@ -180,9 +180,9 @@ def test_seal_fences_whatever_the_manifest_says_later() -> None:
     assert (world.status.refusal.request, WEST in world.status.refusal.problem) == (request.id, True)
 
 
-def fenced_with_unknown_end(*, is_sealed: bool) -> World:
+def fenced_with_unknown_end(*, is_sealed: bool, replicas: int = 0) -> World:
     """A fenced lakebase whose safekeepers have not heard that its last commit was acknowledged."""
-    world = streaming(compute={"replicas": 0})
+    world = streaming(compute={"replicas": replicas})
     if is_sealed:
         world.members.stream.sealed_by = WEST
     else:
@@ -205,6 +205,15 @@ def test_branch_of_a_sealed_lakebase_has_its_last_commit_and_no_writer_gets_a_te
     assert (branch.status.phase, [parse_lsn(entry.lsn) for entry in world.status.branches]) == ("Ready", [end])
     assert (world.status.term, world.status.primary, world.status.holds("Fenced")) == (term, "", True)
     assert not any(isinstance(step, CommitLogEnd) for step in world.rounds(10))
+
+
+def test_end_of_a_sealed_log_is_committed_by_a_compute_that_reaches_the_safekeepers() -> None:
+    """Regression: only the first compute that answered the operator was asked, however often it failed."""
+    world = fenced_with_unknown_end(is_sealed=True, replicas=2)
+    world.members.links_cut |= {(it.name, name) for it in world.status.computes[:2] for name in world.safekeepers}
+    logs = world.members.acceptors(world.storage.list.main)
+
+    world.until("the end is committed", lambda: all(it.commit == it.flush for it in logs))
 
 
 def test_end_of_the_log_is_left_to_the_next_writer_without_a_seal() -> None:

@@ -4,6 +4,8 @@ The status keeps the seal, so no change of the manifest lifts the fence. After a
 `core/seal.py` holds up a new primary until then.
 """
 
+from itertools import pairwise
+
 from lakebase_operator.api.cluster import Declared, LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HandoverPhase, StreamStatus, sealed_text
@@ -12,7 +14,7 @@ from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.seal import shipper_report
-from lakebase_operator.plan.model import RequestKind
+from lakebase_operator.plan.model import RequestKind, Result
 from lakebase_operator.plan.operations.standby.step_types import CommitLogEnd
 
 _READING = (RequestKind.PREVIEW, RequestKind.WAKE_STORAGE)
@@ -52,5 +54,8 @@ def commit_log_end(draft: Draft, log: Log) -> None:
         return
     if log.is_end_known(stored.term) or lacks_reported_commit(draft, log):
         return
-    if name := next((grant.name for grant in stored.computes if draft.compute(grant.name)), ""):
+    names = [grant.name for grant in stored.computes if draft.compute(grant.name)]
+    # An agent may be cut off from the safekeepers, or have an engine without this call. Then the next one tries.
+    failed = {step.member for step, outcome in draft.outcomes(CommitLogEnd) if outcome.result is not Result.DONE}
+    for name in (*names[:1], *(following for earlier, following in pairwise(names) if earlier in failed)):
         draft.do(CommitLogEnd(name, stored.term))
