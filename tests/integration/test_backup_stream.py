@@ -285,6 +285,8 @@ def test_a_frozen_shipper_finds_the_seal_although_its_next_number_was_pruned(eas
     lakebase("backup", "prune", f"--from={east.url}")
     (seal,) = east.objects()
     assert seal > known + 1
+    # Regression: if the second backup completed just behind the seal, which had reported the first, the promotion failed.
+    assert "backup 2 of lakebase" in east.restore("--number=1", f"--stream-through={seal}")
     east.execute(insert(2))
     east.back_up(status=SEALED)
 

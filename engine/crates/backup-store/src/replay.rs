@@ -76,6 +76,25 @@ impl Backups {
         Ok(Some(Reach { backup, newest, last: None }))
     }
 
+    /// The backup over which to replay the stream up to object `through`: `number`, or the one that has overtaken it at a seal.
+    ///
+    /// One backup can complete behind a seal (`create.rs`). Its pruning may remove backup `number`, and the objects that continue
+    /// that one. If it is of the seal's log, it reaches at least as far. One of another log may lack commits that the seal promises.
+    ///
+    /// # Errors
+    /// The header of that object is damaged, or the store fails.
+    pub fn backup_to_replay(&self, number: u64, through: u64) -> Result<u64, BackupError> {
+        let (next, last) = (number.saturating_add(1), self.stream_header(through)?);
+        if !matches!(last.kind, Kind::Seal { .. }) || self.newest_number()? != Some(next) {
+            return Ok(number);
+        }
+        match self.read(next) {
+            Ok(Some(record)) if record.snapshot.manifest.log == last.log => Ok(next),
+            Ok(_) | Err(BackupError::Record { .. }) => Ok(number),
+            Err(error) => Err(error),
+        }
+    }
+
     /// The WAL from the end of the backup to [`Reach::lsn`]; `None` if there is none. The caller should hold the backup.
     ///
     /// # Errors

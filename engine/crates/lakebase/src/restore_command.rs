@@ -73,7 +73,12 @@ fn restore(arguments: &Arguments, progress: &dyn Progress) -> Result<ClusterDesc
         cluster: arguments.cluster.unwrap_or_else(|| ClusterId(uuid::Uuid::new_v4().into_bytes())),
         branch: arguments.branch.unwrap_or_else(|| BranchId(uuid::Uuid::new_v4().into_bytes())),
     };
-    let (backups, number, at) = (arguments.source.open()?, arguments.number, arguments.at);
+    let (backups, at) = (arguments.source.open()?, arguments.at);
+    let number = match (arguments.number, arguments.stream_through) {
+        // A verification holds the backup that it names, and has to read that very one.
+        (Some(number), Some(through)) if !arguments.temporary => Some(backups.backup_to_replay(number, through)?),
+        (number, _) => number,
+    };
     let (mut chosen, hold) = match arguments.temporary {
         true => (ChosenBackup::choose(backups, number, at)?, None),
         false => ChosenBackup::choose_and_hold(&backups, number, at).map(|(chosen, hold)| (chosen, Some(hold)))?,
