@@ -116,7 +116,7 @@ def test_a_name_in_use_is_refused(server: StockServer) -> None:
 
 
 def test_the_manifest_neither_promotes_nor_robs_a_tenant_of_the_same_name(server: StockServer) -> None:
-    """It may add extensions to the tenant's database, and drop it."""
+    """It may add extensions to the tenant's database, and drop it, even if the tenant has made it a template."""
     held = tenant("e", "held")
     assert apply(server, held) == {}
 
@@ -135,6 +135,8 @@ def test_the_manifest_neither_promotes_nor_robs_a_tenant_of_the_same_name(server
         {"name": "held", "owner": "held", "extensions": [{"name": "pageinspect"}]}
     )
     assert apply(server, extended, replace(held, is_declared_name=True)) == {}
+    with connect(server, held) as connection:
+        connection.execute("ALTER DATABASE held IS_TEMPLATE true")
     dropped = DeclaredRole(name="held", ensure=Ensure.ABSENT), DeclaredDatabase(name="held", ensure=Ensure.ABSENT)
     assert apply(server, *dropped, tenant("f", "held")) == {}
 

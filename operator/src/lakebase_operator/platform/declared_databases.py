@@ -13,6 +13,7 @@ from lakebase_operator.platform.migration_poll import is_migrated
 from lakebase_operator.platform.tenant_databases import refuse_if_tenant
 
 _DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
+_IS_TEMPLATE = "SELECT 1 FROM pg_database WHERE datname = %s AND datistemplate"
 _SCHEMA_OWNER = "SELECT pg_get_userbyid(nspowner) FROM pg_namespace WHERE nspname = %s"
 _COPY_TIMEOUT = "30min"
 """CREATE DATABASE copies its template, which may take longer than the operator's other statements are given."""
@@ -28,6 +29,9 @@ def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connect
             "`migrate abort`"
         )
     if database.ensure is Ensure.ABSENT:
+        # Its owner may have made it a template, which PostgreSQL refuses to drop.
+        if connection.execute(_IS_TEMPLATE, [database.name]).fetchone():
+            connection.execute(SQL("ALTER DATABASE {} IS_TEMPLATE false").format(name))
         connection.execute(SQL("DROP DATABASE IF EXISTS {}").format(name))
         return
     assert database.owner is not None, "the model demands an owner of a database that is present"
