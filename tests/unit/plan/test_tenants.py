@@ -81,6 +81,24 @@ def test_a_pending_database_wakes_the_lakebase_and_holds_up_no_upgrade() -> None
     assert not plan(cluster(), OBSERVED).status.not_in_force
 
 
+@pytest.mark.parametrize("changed", [(ONE, replace(TWO, version="2")), (ONE,)], ids=["password", "deletion"])
+def test_a_restored_state_waits_for_one_attempt_at_its_databases(changed: tuple[Tenant, ...]) -> None:
+    """Regression: it waited until none was pending, so a tenant whose Secret kept changing kept all clients out."""
+    restored = with_status(OBSERVED, bootstrap=OBSERVED.status.bootstrap.but(is_from_backup=True, is_prepared=False))
+    first = plan(cluster(), restored)
+    [step] = [it for it in first.steps if isinstance(it, DeclareRoles)]
+
+    def is_prepared_after(outcome: Outcome, **spec: object) -> bool:
+        later = replace(restored, tenants=changed, outcomes=(Applied(step, outcome),))
+        return plan(cluster(**spec), with_status(later, entries=first.status.entries)).status.bootstrap.is_prepared
+
+    answered = Outcome(Result.DONE, answer=RolesReply({label(ONE): "lock timeout"}))
+    assert not first.status.bootstrap.is_prepared
+    assert not is_prepared_after(Outcome(Result.REFUSED))
+    assert not is_prepared_after(answered, roles=[{"name": "new"}])
+    assert is_prepared_after(answered)
+
+
 def test_the_limits_keep_served_databases_and_then_the_oldest() -> None:
     """One namespace cannot take the places of the others."""
     many = [Tenant("a", f"n{number}", f"n{number}") for number in range(500)]

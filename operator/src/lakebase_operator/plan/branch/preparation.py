@@ -6,7 +6,7 @@ operator, and runs neither subscriptions nor scheduled jobs. Leaving that costs 
 
 from lakebase_operator.api.branch_status import RestoreKind
 from lakebase_operator.api.quantities import format_lsn
-from lakebase_operator.plan.branch.roles import pending_entries
+from lakebase_operator.plan.branch.roles import awaits_entries
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft, Kind
@@ -67,7 +67,7 @@ def holds_jobs(draft: Draft) -> bool:
 def note_prepared(draft: Draft, _log: Log) -> None:
     """Notes that clients may connect, once the statements have run and the primary is not sealed. Call it after `roll_out`."""
     stored = draft.stored
-    if not draft.is_unprepared or not stored.bootstrap.declared or pending_entries(draft):
+    if not draft.is_unprepared or not stored.bootstrap.declared or awaits_entries(draft):
         return
     member = draft.observed.members.get(stored.primary)
     is_current = member is not None and member.running and not member.leaving and stored.primary not in draft.outdated

@@ -96,6 +96,17 @@ def pending_entries(draft: Draft) -> list[str]:
     return [label(entry) for entry in _entries(draft) if not is_tried(entry)]
 
 
+def awaits_entries(draft: Draft) -> bool:
+    """Whether a new state is to keep clients out for pending entries.
+
+    Databases get one attempt, that which ends former logins: a tenant can make its own pending again as often as it likes.
+    """
+    pending = pending_entries(draft)
+    answered = (step for step, outcome in draft.outcomes(DeclareRoles) if isinstance(outcome.answer, RolesReply))
+    was_tried = _FORMER_TENANTS not in pending or any(_FORMER_TENANTS in map(label, it.entries) for it in answered)
+    return not (was_tried and all(map(is_tenancy, pending)))
+
+
 def needs_libraries(draft: Draft) -> bool:
     """Whether a pending entry has an extension whose library must be loaded at PostgreSQL's start."""
     return not _with_libraries(draft).isdisjoint(pending_entries(draft))
