@@ -7,8 +7,10 @@ from dataclasses import replace
 import pytest
 
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
+from lakebase_operator.plan.roles_model import Tenant
 from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.login import Login
+from lakebase_operator.platform.tenant_databases import ensure_tenant
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup, value
 
@@ -63,6 +65,20 @@ def test_inherited_ones_are_rolled_back_before_the_statements_and_later_ones_sta
         connection.execute("BEGIN; PREPARE TRANSACTION 'own'")
         declare(server.dsn(), masking)
         connection.execute("COMMIT PREPARED 'own'")
+
+
+def test_a_tenant_that_has_locked_its_role_stops_no_first_start(server: StockServer) -> None:
+    """Regression: each attempt ended at the lock's time limit, so the branch or the restored state never served."""
+    with server.connect() as connection:
+        for name in ("free", "locked"):
+            ensure_tenant(Tenant("a", name, name, namespace_max=2), "of-a-test", connection)
+        connection.execute("BEGIN; SET LOCAL ROLE locked; ALTER ROLE locked PASSWORD 'x'; PREPARE TRANSACTION 'lock'")
+
+        said = declare(server.dsn(), replace(PLAIN, first_start=FirstStart(StartKind.BRANCH, str(uuid.uuid4()))))
+
+        connection.execute("ROLLBACK PREPARED 'lock'")
+        assert "'lock'" in said.warning
+        assert value(connection, "SELECT rolpassword FROM pg_authid WHERE rolname = 'free'") is None
 
 
 def test_database_tells_of_its_own_statements_and_not_of_its_parents(server: StockServer) -> None:

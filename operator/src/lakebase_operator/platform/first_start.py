@@ -12,7 +12,7 @@ from psycopg import sql
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.tenant_databases import holders_of_roles
+from lakebase_operator.platform.tenant_databases import holders_of_roles, set_verifier_unless_locked
 
 _UPGRADED_SLOTS = "pg_stat/lakebase_upgraded_slots"
 
@@ -104,12 +104,15 @@ def read_passwords(connection: Connection) -> dict[str, str | None]:
 
 def write_passwords(connection: Connection, passwords: dict[str, str | None]) -> None:
     """Gives the roles that exist here these verifiers, so that a restore brings back no password that was changed since."""
+    changed = {name for name, it in read_passwords(connection).items() if passwords.get(name, it) != it}
+    tenants = holders_of_roles(connection).keys()
     with connection.transaction():
-        for name, verifier in read_passwords(connection).items():
-            if passwords.get(name, verifier) != verifier:
-                connection.execute(
-                    sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(name), sql.Literal(passwords[name]))
-                )
+        for name in changed - tenants:
+            connection.execute(
+                sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(name), sql.Literal(passwords[name]))
+            )
+    for name in changed & tenants:
+        set_verifier_unless_locked(connection, name, passwords[name])
 
 
 def withdraw_logins(connection: Connection, start: FirstStart) -> None:

@@ -4,12 +4,16 @@ The comment on the owner names its resource. A role cannot change its own commen
 into branches, backups and standbys. The database belongs to the resource if that role owns it.
 """
 
+import logging
+
 import psycopg
 from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.plan.roles_model import LIMIT_REACHED, NAME_TAKEN, Tenant, TenantLogins
 from lakebase_operator.platform.init_sql import Connection
 from lakebase_operator.platform.scram_verifiers import set_password
+
+_log = logging.getLogger("lakebase.operator")
 
 _MARK = "Belongs to lakebase.dev Database "
 _HOLDERS = """
@@ -88,6 +92,16 @@ def end_other_logins(logins: TenantLogins, connection: Connection) -> None:
             failed.append(f"{name} can still log in: {error.diag.message_primary}")
     if failed:
         raise psycopg.Error("; ".join(failed))
+
+
+def set_verifier_unless_locked(connection: Connection, role: str, verifier: str | None) -> None:
+    """For a first start, which a tenant's prepared transaction must not stop. The tenant could set any password anyway."""
+    try:
+        with connection.transaction():
+            connection.execute(_SHORT_WAIT)
+            connection.execute(SQL("ALTER ROLE {} PASSWORD {}").format(Identifier(role), verifier))
+    except psycopg.errors.LockNotAvailable:
+        _log.warning("%s keeps its earlier password: a transaction locks the role", role)
 
 
 def holders_of_roles(connection: Connection) -> dict[str, str]:
