@@ -8,12 +8,14 @@ from pathlib import Path
 
 import pytest
 import yaml
+from aiohttp import web
 
 from lakebase_operator.handlers import Fleet
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.settings import read_settings
 from lakebase_operator.resources.kubernetes.meta import Object
-from lakebase_testing.api_in_memory import ApiInMemory, served
+from lakebase_testing.api_in_memory import ApiInMemory, Handler, served
+from lakebase_testing.waiting import PATIENCE_SECONDS
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "cluster.yaml"
 
@@ -25,9 +27,9 @@ def lakebase(uid: str) -> Object:
 
 
 @asynccontextmanager
-async def looked_after(store: ApiInMemory) -> AsyncGenerator[Fleet]:
+async def looked_after(answer: Handler) -> AsyncGenerator[Fleet]:
     """Yields an operator's fleet that has no lakebases yet."""
-    async with served(store.answer) as access:
+    async with served(answer) as access:
         api = Api(access)
         fleet = Fleet(api, read_settings("system"))
         watching = asyncio.create_task(fleet.objects.run())
@@ -59,7 +61,7 @@ def test_lakebase_recreated_with_the_same_name_is_managed() -> None:
     """After `kubectl replace --force`, the deletion and the creation arrive concurrently and in any order."""
 
     async def replace() -> None:
-        async with looked_after(ApiInMemory()) as fleet:
+        async with looked_after(ApiInMemory().answer) as fleet:
             await fleet.seen(lakebase("old"), False)
             await asyncio.gather(fleet.seen(lakebase("old"), True), fleet.seen(lakebase("new"), False))
             await fleet.seen(lakebase("old"), True)
@@ -92,7 +94,7 @@ def test_lakebase_deleted_without_an_event_is_dropped() -> None:
     store, path = ApiInMemory(), "/apis/lakebase.dev/v1alpha1/namespaces/shop/lakebaseclusters/demo"
 
     async def vanish() -> None:
-        async with looked_after(store) as fleet:
+        async with looked_after(store.answer) as fleet:
             await fleet.seen(store.write(path, lakebase("u")), False)
             await fleet.forget_vanished()
             assert names(fleet) == {"demo"}
@@ -102,3 +104,20 @@ def test_lakebase_deleted_without_an_event_is_dropped() -> None:
             assert names(fleet) == set()
 
     asyncio.run(vanish())
+
+
+def test_a_deleted_namespace_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: when a tenant's namespace had gone with the operator's rights in it, a new operator managed no lakebase."""
+    monkeypatch.setenv("LAKEBASE_NAMESPACES", "gone,shop")
+    store = ApiInMemory()
+
+    async def answer(request: web.BaseRequest) -> web.StreamResponse:
+        is_gone = "/namespaces/gone/" in request.path
+        return web.json_response({"reason": "Forbidden"}, status=403) if is_gone else await store.answer(request)
+
+    async def start() -> None:
+        async with asyncio.timeout(PATIENCE_SECONDS), looked_after(answer) as fleet:
+            await fleet.seen(lakebase("u"), False)
+            assert names(fleet) == {"demo"}
+
+    asyncio.run(start())

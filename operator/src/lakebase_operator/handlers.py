@@ -5,6 +5,7 @@ need a finalizer, which would block deletions while no operator runs, and they r
 """
 
 import asyncio
+import itertools
 import logging
 import os
 import signal
@@ -60,6 +61,7 @@ _log = logging.getLogger("lakebase.operator")
 
 # Timeout of kopf's requests; its default of five minutes would be an outage.
 _REQUEST_SECONDS = 10
+_RETRY_SECONDS = 3.0
 _VANISHED_SECONDS = 60.0
 _REMOVAL_SECONDS = 10.0
 _STRAYS_SECONDS = 3.0
@@ -102,7 +104,7 @@ class Fleet(Collector):
             self.turns.gone(uid)
         else:
             self.turns.seen(found)
-        await self.objects.ready()
+        await self.objects.ready(key[0])
         known = self._reconcilers.get(key)
         if is_gone and known is not None and known[0] != uid:
             # The deletion is of a predecessor with the same name: kopf handles the events of both concurrently.
@@ -438,6 +440,9 @@ async def _watch(fleet: Fleet, settings: Settings, access: Access, ending: async
     kopf.on.login(registry=registry)(login)
     kopf_settings = kopf.OperatorSettings()
     kopf_settings.networking.request_timeout = _REQUEST_SECONDS
+    if settings.namespaces:
+        # If one of them is deleted, its watch is refused. After a minute of that, kopf would end the process.
+        kopf_settings.networking.error_backoffs = itertools.repeat(_RETRY_SECONDS)
     kopf_settings.posting.enabled = False
     kopf_settings.scanning.disabled = bool(settings.namespaces)
     # Without this, kopf looks up the name of the process's user, and fails if the cluster chose a user ID that has no name.

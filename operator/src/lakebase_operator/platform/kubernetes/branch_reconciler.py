@@ -71,7 +71,7 @@ class BranchReconciler:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        await self._objects.ready()
+        await self._objects.ready(self.owner.namespace)
         while True:
             try:
                 await self._run_until_change()

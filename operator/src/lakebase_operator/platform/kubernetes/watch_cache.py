@@ -86,10 +86,14 @@ class Objects:
             for kind, namespace in self._synced_version:
                 tasks.create_task(self._list_and_watch(kind, namespace))
 
-    async def ready(self) -> None:
-        """Returns when everything was listed once."""
-        for event in self._listed.values():
-            await event.wait()
+    async def ready(self, namespace: str = "") -> None:
+        """Returns when everything in a namespace, by default in all, was listed once.
+
+        A watched namespace that was deleted is never listed, since the operator's rights have gone with it.
+        """
+        for (_, where), event in self._listed.items():
+            if not namespace or where in ("", namespace):
+                await event.wait()
 
     def has_branches(self, namespace: str) -> bool:
         """Returns whether the Branches of a namespace are being watched. If not, the cached ones may be out of date."""
@@ -191,7 +195,7 @@ class Objects:
                 self._current.discard((kind, namespace))
                 text = str(error) or type(error).__name__
                 if kind not in _OF_USERS or not _is_not_installed(error):
-                    # Warn if the first list fails, say for a missing permission: no lakebase is reconciled until it succeeds.
+                    # Warn if the first list fails, say for a missing permission: no lakebase there is reconciled until then.
                     is_first = kind not in _OF_USERS and not self._listed[kind, namespace].is_set()
                     _log.log(logging.WARNING if is_first else logging.INFO, "watch of %s: %s: restarting", kind, text)
                 elif text != said:
