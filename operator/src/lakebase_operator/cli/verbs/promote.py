@@ -176,7 +176,7 @@ def _logins(lakebase: Target, state: StandbyStatus) -> Iterator[str]:
     if spec.certified_roles:
         yield "roles with clientCertificate will need the certificates that this lakebase issues"
     if spec.tenants is not None:
-        yield "the owners of Database resources get the passwords that are stored here, whatever the source had"
+        yield "the owners of Database resources get the passwords stored here, and lose their login if they have no Database here"
 
 
 def _left_to_do(status: ClusterStatus) -> Iterator[str]:
