@@ -1,5 +1,6 @@
 """`lakebase upgrade` with real servers of both majors: what comes along, and the ways back."""
 
+import json
 import re
 import shutil
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from lakebase_operator.view_model import RESTORE_PHASES
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.consumers import LOGICAL, as_superuser, receiving, wait_refused
 from lakebase_testing.environment import IS_SOAK, scratch
+from lakebase_testing.examples import EXAMPLES
 from lakebase_testing.halting_operator import halting_operator
 from lakebase_testing.lake import difference, in_lake, in_postgres
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, load, superuser_dsn
@@ -55,6 +57,13 @@ SEARCHES = (
     "words @@ to_tsquery('simple', 'Ärger')",
     "lower(name) = lower(U&'\\A7CB')",
 )
+OWNER_SETTINGS = {
+    "local_preload_libraries": "missing",
+    "default_transaction_read_only": "on",
+    "role": "orders",
+    **{f"{kind}_timeout": "1" for kind in ("statement", "transaction", "idle_session", "idle_in_transaction_session")},
+}
+"""What the owner of the Database `orders` may set on it, and `pg_upgrade` must not obey."""
 CONTENTS = "select count(*), md5(string_agg(digest || coalesce(long, ''), '' order by i)), lo_get(4711) from t"
 
 
@@ -184,11 +193,18 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
 
     The rehearsal's branch must take nothing from the publisher. A repeat would stop the subscription at the key.
     Regressions: searches missed rows, and nothing said so. After the undo, the consumer skipped every change without an error.
+    A tenant's settings made the upgrade fail.
     """
     lake = tmp_path / "lake"
     lakebase.change(pooler={}, lakehouse={"to": {"url": lake.as_uri()}, "tables": ["public.mirrored"]})
     lakebase.change_compute(replicas=1)
     lakebase.up()
+    lakebase.command("up", "-f", str(EXAMPLES / "database.yaml"))
+    tenant = json.loads((lakebase.directory.secrets / "databases" / "orders.json").read_text())["uri"]
+    with psycopg.connect(tenant) as connection:
+        connection.execute("create table own as select 1 as one")
+        for name, setting in OWNER_SETTINGS.items():
+            connection.execute(f"alter database orders set {name} = {setting}".encode())
     with lakebase.connect() as connection, as_superuser(lakebase) as superuser:
         connection.execute("truncate acknowledged; create table mirrored as select generate_series(1, 100) id")
         superuser.execute("alter role app replication")
@@ -240,6 +256,13 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
         lakebase.command("lakehouse", "sync")
         assert not difference(in_lake(str(lake / "public/mirrored")), in_postgres(connection, "mirrored"))
     psycopg.connect(lakebase.dsn(), user="visitor", password="secret").close()
+    with pytest.raises(psycopg.OperationalError, match="plugins/missing"):
+        psycopg.connect(tenant)
+    with pytest.raises(psycopg.OperationalError, match="only to its own database"):
+        psycopg.connect(tenant, dbname="app")
+    overrides = "-c local_preload_libraries=" + "".join(f" -c {it}=0" for it in OWNER_SETTINGS if "timeout" in it)
+    with psycopg.connect(tenant, options=overrides) as connection:
+        assert value(connection, "table own") == 1
     assert "dropped public.dropped" in lakebase.command("history").stdout
     lakebase.change(pooler=None, lakehouse=None)
     # The manifest still names no version, as under GitOps.

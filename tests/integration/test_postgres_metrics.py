@@ -108,11 +108,13 @@ def lakebase() -> Iterator[LocalLakebase]:
 
 @pytest.mark.promise("PostgreSQL's documented metrics are served, also while a table is locked")
 def test_the_documented_metrics_are_served_also_while_a_table_is_locked(lakebase: LocalLakebase) -> None:
-    """A size needs a lock, and metrics matter most while a migration holds one."""
+    """A size needs a lock, and metrics matter most while a migration holds one. The owner's settings fail no query."""
     with superuser(lakebase) as connection:
         connection.execute("select pg_create_physical_replication_slot('reader', true, true)")
+        connection.execute("alter database app set transaction_timeout = 1")
         connection.execute("begin; lock orders")
         found = scrape(lakebase)
+        connection.execute("alter database app reset transaction_timeout; commit")
 
     # The parser appends `_total` to the names of counters.
     served = {(sample.name.removesuffix("_total"), frozenset(sample.labels)) for sample in found}

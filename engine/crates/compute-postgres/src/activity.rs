@@ -136,7 +136,10 @@ impl ActivityReader {
             ("role", b"none"),
             ("client_encoding", b"SQL_ASCII"),
             ("default_transaction_isolation", b"read committed"),
+            ("local_preload_libraries", b""),
             ("statement_timeout", b"5s"),
+            ("transaction_timeout", b"0"),
+            ("idle_session_timeout", b"0"),
         ];
         Session::open(&self.socket, &parameters, within(SESSION_MAX))
     }

@@ -41,12 +41,14 @@ const SETTINGS: [(&str, &str); 5] = [
 ];
 
 /// Further settings of the superuser's sessions: they run no code of users, wait for no lock, and stay out of logs and statistics.
-const SUPERUSER_SETTINGS: [(&str, &str); 11] = [
+const SUPERUSER_SETTINGS: [(&str, &str); 13] = [
     ("search_path", "pg_catalog,pg_temp"),
     ("role", "none"),
     ("event_triggers", "off"),
     ("session_preload_libraries", ""),
     ("local_preload_libraries", ""),
+    ("transaction_timeout", "0"),
+    ("idle_session_timeout", "0"),
     ("lock_timeout", "200ms"),
     ("jit", "off"),
     ("log_statement", "none"),

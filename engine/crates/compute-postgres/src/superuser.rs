@@ -7,7 +7,7 @@ use vfs_abi::answers::AGENT_APPLICATION;
 use crate::session::{Session, SessionError, Watch, within};
 
 /// These override what the owner of a database may have set for it.
-const SETTINGS: [(&str, &str); 12] = [
+const SETTINGS: [(&str, &str); 14] = [
     ("search_path", "pg_catalog,pg_temp"),
     ("role", "none"),
     ("event_triggers", "off"),
@@ -17,6 +17,8 @@ const SETTINGS: [(&str, &str); 12] = [
     ("default_transaction_read_only", "off"),
     ("default_transaction_isolation", "read committed"),
     ("statement_timeout", "0"),
+    ("transaction_timeout", "0"),
+    ("idle_session_timeout", "0"),
     ("lock_timeout", "1s"),
     ("client_connection_check_interval", "100ms"),
     ("vacuum_cost_delay", "2ms"),
