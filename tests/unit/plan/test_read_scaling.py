@@ -6,7 +6,7 @@ from control_plane.scenes import cluster, look, ready, serving, with_status
 from control_plane.world import World
 from lakebase_operator.plan.branch.read_scaling import DRAIN_MS_MAX
 from lakebase_operator.plan.client_model import Sessions
-from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.plan.model import Request, RequestKind, WriteStatus
 from lakebase_operator.plan.planner import plan
 
 
@@ -33,11 +33,15 @@ def test_selector_has_the_replicas_that_the_status_counts() -> None:
     assert (world.status.replicas, world.status.selector) == (0, "lakebase.dev/cluster=demo,lakebase.dev/member in ()")
 
 
-def test_status_of_an_earlier_release_is_not_written_for_the_selector() -> None:
-    """A new operator leaves an idle lakebase as it is."""
-    decided = plan(cluster(), with_status(look(ready()), selector=None))
+def test_status_of_an_earlier_release_gets_the_selector_in_one_write() -> None:
+    """Regression: an autoscaler said `InvalidSelector` until something else had changed."""
+    observed = look(ready())
 
-    assert decided.steps == ()
+    [write] = plan(cluster(), with_status(observed, selector=None)).steps
+
+    assert isinstance(write, WriteStatus)
+    assert write.status.selector == observed.status.selector is not None
+    assert plan(cluster(), with_status(observed, **dict(write.status))).steps == ()
 
 
 @pytest.mark.parametrize("has_local_proxy", [True, False])

@@ -18,11 +18,11 @@ DRAIN_MS_MAX = 30_000
 
 
 def note_selector(draft: Draft, replicas: Sequence[str]) -> None:
-    """Notes the selector of these replicas' pods. Call it last: a status that lacks one is not written for that alone.
+    """Notes the selector of these replicas' pods.
 
     It has their names, because a label on the pods would change later than the count in the status.
     """
-    if draft.site.local_proxy or (draft.stored.selector is None and draft.status == draft.stored):
+    if draft.site.local_proxy:
         return
     host = draft.observed.host
     labels = Owner(draft.name, "", "", host.name if host else "").labels
