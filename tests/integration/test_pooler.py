@@ -19,7 +19,7 @@ from lakebase_testing.examples import example_manifest
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.pooled import kill_primary, pooled_lakebase, switch_over, wait_replica
 from lakebase_testing.tellers import Tellers
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.waiting import hold, wait_for
 
 POOLER = "demo-pooler-0"
 
@@ -72,7 +72,7 @@ def wait_reads(lakebase: LocalLakebase, compute: str) -> None:
 
 @pytest.mark.promise("Readers behind the pooler use a new replica, and get no error when one goes")
 def test_reads_follow_the_replicas(lakebase: LocalLakebase) -> None:
-    """From one replica to two, through a switchover, to none and back, while the same clients stay connected."""
+    """From one replica to two, through a rollout, to none and back, while the same clients stay connected."""
 
     def scale(count: int) -> list[str]:
         lakebase.change_compute(replicas=count)
@@ -91,7 +91,13 @@ def test_reads_follow_the_replicas(lakebase: LocalLakebase) -> None:
         slow.commit()
         for replica in scale(2):
             wait_reads(lakebase, replica)
-        lakebase.command("switchover")
+        assert slow.execute("select pg_is_in_recovery()").fetchone() == (True,)
+        with ThreadPoolExecutor() as threads:
+            restart = threads.submit(lakebase.command, "restart")
+            lakebase.wait_status("a drain", lambda s: bool(s.draining))
+            hold(1)
+            slow.commit()
+            restart.result()
         for replica in scale(2):
             wait_reads(lakebase, replica)
 

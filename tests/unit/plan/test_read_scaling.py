@@ -4,7 +4,8 @@ import pytest
 
 from control_plane.scenes import cluster, look, ready, serving, with_status
 from control_plane.world import World
-from lakebase_operator.plan.branch.read_scaling import DRAIN_MS_MAX
+from lakebase_operator.plan.branch.endpoints import SETTLE_MS
+from lakebase_operator.plan.branch.read_scaling import DRAIN_MS_MAX, RESTART_DRAIN_MS_MAX
 from lakebase_operator.plan.client_model import Sessions
 from lakebase_operator.plan.model import Request, RequestKind, WriteStatus
 from lakebase_operator.plan.planner import plan
@@ -18,6 +19,21 @@ def draining(*, has_local_proxy: bool = False, replicas: int = 1) -> World:
     world.declare(compute={"replicas": replicas})
     world.until("no client is sent to demo-2", lambda: "demo-2" not in world.host.endpoints.read_only)
     return world
+
+
+def restarting(*, has_local_proxy: bool = False) -> World:
+    """A lakebase with two replicas and a session on each compute, whose rollout has just begun to drain demo-1."""
+    world = serving(has_local_proxy=has_local_proxy, pooler={"readOnly": True}, compute={"replicas": 2})
+    world.settle()
+    world.host.sessions = (Sessions("app", "client"),)
+    world.declare(postgres={"parameters": {"shared_buffers": "40MB"}})
+    world.until("demo-1 drains", lambda: routes(world) == {(("demo-2",), ("demo-1",))})
+    return world
+
+
+def routes(world: World) -> set[tuple[tuple[str, ...], tuple[str, ...]]]:
+    """Where the poolers send readers, and whose connections they keep."""
+    return {(it.route.read_only, it.route.draining) for it in world.proxies.values() if it.route}
 
 
 def test_selector_has_the_replicas_that_the_status_counts() -> None:
@@ -50,8 +66,7 @@ def test_replica_goes_when_its_sessions_have_ended(has_local_proxy: bool) -> Non
     world = draining(has_local_proxy=has_local_proxy)
     began = world.now
     world.until("a third of the limit is over", lambda: world.now > began + DRAIN_MS_MAX // 3, ticks=5)
-    routes = {(it.route.read_only, it.route.draining) for it in world.proxies.values() if it.route}
-    assert routes == {(("demo-1",), ("demo-2",))}
+    assert routes(world) == {(("demo-1",), ("demo-2",))}
     assert world.host.endpoints.draining == (("demo-2",) if has_local_proxy else ())
     assert (world.status.draining, world.status.replicas) == (("demo-2",), 1)
 
@@ -118,3 +133,81 @@ def test_local_proxy_keeps_draining_sessions_through_a_switchover() -> None:
         return world.status.primary == "demo-1" and world.status.failover is None
 
     world.until("demo-1 is the primary", has_switched)
+
+
+@pytest.mark.parametrize("has_local_proxy", [True, False])
+def test_replica_restarts_when_its_sessions_have_ended(has_local_proxy: bool) -> None:
+    """Regression: each rollout failed the open transactions of the pooler's readers."""
+    world = restarting(has_local_proxy=has_local_proxy)
+    instance, began = world.agents["demo-1"].instance, world.now
+    world.until("a third of the limit is over", lambda: world.now > began + DRAIN_MS_MAX // 3, ticks=5)
+    assert (world.agents["demo-1"].instance, len(world.status.computes)) == (instance, 3)
+
+    world.host.sessions, ended = (), world.now
+    world.until("all have restarted", lambda: not world.status.not_in_force)
+
+    assert world.now - ended < SETTLE_MS, "a replica without sessions waits for nothing"
+    world.converge()
+    assert (set(world.agents), world.status.draining) == ({"demo-0", "demo-1", "demo-2"}, ())
+
+
+def test_restart_waits_for_sessions_no_longer_than_the_limit() -> None:
+    """The other replica serves meanwhile."""
+    world = restarting()
+    instance, began = world.agents["demo-1"].instance, world.now
+
+    world.until("it has restarted", lambda: world.agents["demo-1"].instance != instance, ticks=5)
+
+    assert 0.9 * DRAIN_MS_MAX < world.now - began < 1.1 * DRAIN_MS_MAX
+    assert world.host.endpoints.read_only == ("demo-2",)
+
+
+def test_restart_waits_for_no_session_without_a_pooler_for_reads() -> None:
+    """Direct clients do not leave by themselves."""
+    world = serving(pooler={})
+    world.host.sessions = (Sessions("app", "client"),)
+    instance = world.agents["demo-1"].instance
+    world.declare(postgres={"parameters": {"shared_buffers": "40MB"}})
+
+    def has_restarted() -> bool:
+        assert world.status.draining == ()
+        return world.agents["demo-1"].instance != instance
+
+    world.until("it has restarted", has_restarted)
+
+
+def test_replica_serves_again_while_its_restart_is_held_up() -> None:
+    """A rollout waits for an unhealthy member, perhaps for hours."""
+    world = restarting()
+    instance, began = world.agents["demo-1"].instance, world.now
+
+    world.members.held.add("demo-sk-0")
+    world.safekeepers["demo-sk-0"].stop()
+    world.until("it serves", lambda: "demo-1" in world.host.endpoints.read_only, ticks=10)
+
+    assert world.now - began > 0.9 * RESTART_DRAIN_MS_MAX
+    assert world.agents["demo-1"].instance == instance
+
+
+def test_replica_that_drains_for_a_restart_keeps_its_sessions_when_it_is_to_go() -> None:
+    """It gets no clients any more, so it would otherwise be dropped at once."""
+    world = restarting()
+
+    world.declare(compute={"replicas": 0})
+    world.rounds(10)
+
+    assert world.status.surplus == ("demo-1", "demo-2")
+
+
+def test_poolers_leave_a_replica_whose_pod_is_deleted() -> None:
+    """They keep its connections, for which its preStop hook waits."""
+    world = serving(pooler={"readOnly": True}, compute={"replicas": 2})
+    world.settle()
+
+    world.agents["demo-1"].leaves_at_ms = world.now + 8000
+    world.rounds(2)
+
+    assert routes(world) == {(("demo-2",), ("demo-1",))}
+    world.agents["demo-1"].frozen = True
+    world.rounds(10, ticks=4)
+    assert routes(world) == {(("demo-2",), ())}, "its node may be gone"

@@ -56,6 +56,8 @@ class ComputeGrant(OperatorModel):
     """The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion causes no restart."""
     drains_since_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
     """Since this Unix time in milliseconds, the replica gets no new clients. It is removed when its sessions have ended."""
+    drains_for_restart: bool = Field(default=False, exclude_if=lambda value: not value)
+    """The replica is then restarted instead."""
 
 
 class SafekeeperGrant(OperatorModel):
@@ -443,8 +445,13 @@ class Grants(OperatorModel):
 
     @property
     def draining(self) -> tuple[str, ...]:
-        """The names of the replicas that get no new clients, and are about to be removed."""
+        """The names of the replicas that get no new clients, and are about to be removed or restarted."""
         return tuple(it.name for it in self.computes if it.drains_since_ms is not None and it.name != self.primary)
+
+    @property
+    def surplus(self) -> tuple[str, ...]:
+        """The names of the replicas that drain in order to be removed."""
+        return tuple(it.name for it in self.computes if it.name in self.draining and not it.drains_for_restart)
 
     @property
     def owned_shards(self) -> tuple[ShardGrant, ...]:

@@ -196,10 +196,12 @@ class Proxy:
                 continue
             known = {server.target: server for server in (*servers, *self._retired[port])}
             self._servers[port] = [known.pop(target, None) or _Server(target) for target in targets]
+            # A replica that drains may be the former primary, whose writers must go.
+            draining = route.draining if port is Port.READ_ONLY else ()
             kept = [
                 server
                 for server in known.values()
-                if route.is_asleep or server.target == staying or server.target.member in route.draining
+                if route.is_asleep or server.target == staying or server.target.member in draining
             ]
             self._retired[port] = [server for server in kept if server.clients]
             clients = [client for server in known.values() if server not in kept for client in server.clients]

@@ -31,6 +31,8 @@ from lakebase_operator.resources.wal_limits import backpressure, settings, setti
 
 NO_HAND_OVER = "no-hand-over"
 """A file among those of a compute whose pod may stop at once: no other compute would take over, and no pooler has to pause."""
+DRAIN = "drain"
+"""A file among those of a compute whose pod, as a replica, waits for its sessions before it stops."""
 SPARE = "spare"
 """The label of a compute whose grant has `is_spare`."""
 _NO_JOBS = {"cron.launch_active_jobs": "off"}
@@ -137,6 +139,8 @@ def compute(
     files = {"compute.toml": text, BUDGETS_FILE: budgets.text, **access, **metrics_files(spec, is_sealed=is_sealed)}
     if site.has_volumes and (is_sealed or (spec.compute.count == 1 and spec.pooler is None)):
         files[NO_HAND_OVER] = "true\n"
+    if site.has_volumes and spec.has_read_pooler:
+        files[DRAIN] = "true\n"
     return Manifest(
         name=grant.name,
         role=Role.COMPUTE,

@@ -7,7 +7,7 @@ from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.plan.branch_model import Host
 from lakebase_operator.plan.client_model import ProxyReport
-from lakebase_operator.plan.core.computes import has_ended, is_near_the_end, is_replica
+from lakebase_operator.plan.core.computes import has_ended, is_leaving, is_near_the_end, is_replica, silent_ms
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import Endpoints, PointEndpoints
@@ -36,7 +36,21 @@ def keep_endpoints(draft: Draft, _log: Log) -> None:
 def open_endpoints(draft: Draft, primary: str) -> Endpoints:
     """The endpoints that lead to this primary and to the replicas that serve. Those that drain keep their connections."""
     wanted = endpoints_for(draft, primary, _read_only_members(draft, primary))
-    return replace(wanted, draining=draft.stored.draining) if draft.site.local_proxy else wanted
+    return replace(wanted, draining=draining(draft)) if draft.site.local_proxy else wanted
+
+
+def draining(draft: Draft) -> tuple[str, ...]:
+    """The replicas that keep their sessions, but get no new ones.
+
+    With a pooler for reads, these include a replica whose pod was deleted: its preStop hook waits for the sessions. If it is
+    silent, its node may be gone, and its clients would hang.
+    """
+    stored = draft.stored
+    if not draft.spec.has_read_pooler:
+        return stored.draining
+    others = (it.name for it in stored.computes if it.name not in (stored.primary, *stored.draining))
+    leaving = (it for it in others if is_leaving(draft, it) and silent_ms(draft, it) < draft.spec.failover.detection)
+    return (*stored.draining, *leaving)
 
 
 def endpoints_for(draft: Draft, read_write: str = "", read_only: tuple[str, ...] = ()) -> Endpoints:
@@ -121,7 +135,7 @@ def serves_reads(draft: Draft, name: str) -> bool:
     A replica starts at the last checkpoint, and would show clients old data. It is added once it has replayed the commit position
     in the status and nearly all of the log; after that it stays, even if it lags.
     """
-    if name in draft.stored.draining:
+    if name in draining(draft):
         return False
     is_listed = name in draft.observed.endpoints.read_only
     report = draft.compute(name)

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from lakebase_operator import naming
 from lakebase_operator.api.proxy import PoolerState
 from lakebase_operator.api.status import Condition
-from lakebase_operator.plan.branch.endpoints import is_closed_for_sleep, proxy_name, shared_proxy, why_no_primary
+from lakebase_operator.plan.branch.endpoints import draining, is_closed_for_sleep, proxy_name, shared_proxy, why_no_primary
 from lakebase_operator.plan.branch.pooler_pause import keep_pause
 from lakebase_operator.plan.branch.roles import has_pooler_role
 from lakebase_operator.plan.branch.rollout import confined, keep_member
@@ -165,7 +165,7 @@ def _route(draft: Draft, shared: str) -> None:
         is_asleep=is_closed_for_sleep(draft),
         why="" if endpoints.read_write else why_no_primary(draft),
         # A pooler of an earlier release would not report this back, and get its route again in each round.
-        draining=draft.stored.draining if draft.spec.has_read_pooler else (),
+        draining=draining(draft) if draft.spec.has_read_pooler else (),
     )
     for name, last in sorted(draft.observed.proxies.items()):
         if last.report is not None and last.report.route != route and not last.failures:

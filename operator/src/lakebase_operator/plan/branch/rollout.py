@@ -16,7 +16,7 @@ from lakebase_operator.plan.branch.differences import compare
 from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.branch.pooler_pause import pause_for_restart, pause_poolers
 from lakebase_operator.plan.branch.preparation import holds_jobs, is_sealed
-from lakebase_operator.plan.branch.read_scaling import drop_or_drain, follow_drains
+from lakebase_operator.plan.branch.read_scaling import drain_for_restart, drop_or_drain, end_restart_drain, follow_drains
 from lakebase_operator.plan.branch.resize_or_restart import resize_in_place
 from lakebase_operator.plan.branch.roles import needs_libraries, wanted_preloads
 from lakebase_operator.plan.branch.store_check import may_restart
@@ -79,6 +79,8 @@ def roll_out(draft: Draft, log: Log) -> None:
     resized = [manifest.name for manifest in outdated if resize_in_place(draft, manifest)]
     outdated = [manifest for manifest in outdated if manifest.name not in resized]
     compare(draft, outdated, resized)
+    if end_restart_drain(draft):
+        return
     _note_restarted(draft)
     _remove_computes(draft)
     failed = [manifest for manifest in outdated if has_failed(draft, manifest.name)]
@@ -329,10 +331,12 @@ def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
         elif pause_poolers(draft):
             record(draft, log, targets[0], FailoverCause.SWITCHOVER)
         return
-    if first.name != draft.stored.primary or pause_for_restart(draft, first):
+    if first.name != draft.stored.primary:
+        if _is_other_writer(draft, first) or drain_for_restart(draft, first.name):
+            draft.ensure(first)
+    elif pause_for_restart(draft, first):
         draft.ensure(first)
-        if first.name == draft.stored.primary:
-            draft.note(restarted_term=draft.stored.term)
+        draft.note(restarted_term=draft.stored.term)
 
 
 def _note_restarted(draft: Draft) -> None:
@@ -366,10 +370,10 @@ def _obstacle(draft: Draft, log: Log, first: Manifest, outdated: list[Manifest])
     if first.role is Role.COMPUTE:
         if (why := open_check(draft)) and has_postgres_to_lose(draft, first.name):
             return why
-        draining = draft.stored.draining
-        if draining and first.name in (*draining, draft.stored.primary) and has_primary(draft):
+        surplus = draft.stored.surplus
+        if surplus and first.name in (*surplus, draft.stored.primary) and has_primary(draft):
             # Its restart would cut off the sessions, and a switchover could promote it with the former settings.
-            return f"the removal of {draining[0]}"
+            return f"the removal of {surplus[0]}"
         # A restarted replica begins at the last checkpoint. Until one has caught up, another restart could leave clients without
         # a replica to read from, or without a compute that can take over writes.
         waiting = {manifest.name for manifest in outdated}
@@ -440,7 +444,7 @@ def scale_computes(draft: Draft, _log: Log) -> None:
         return
     others = [grant for grant in stored.computes if grant.name != stored.primary]
     spares = [it for it in others if it.is_spare]
-    followers = [it for it in others if not it.is_spare and it.name not in stored.draining]
+    followers = [it for it in others if not it.is_spare and it.name not in stored.surplus]
     lost = [(grant, why) for grant in others if (why := _lost(draft, grant.name))]
     if lost:
         grant, why = lost[0]

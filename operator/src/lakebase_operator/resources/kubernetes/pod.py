@@ -14,7 +14,7 @@ from lakebase_operator.api.container import Resources
 from lakebase_operator.api.lakehouse import CATALOG_PREFIX
 from lakebase_operator.api.quantities import format_size, parse_quantity
 from lakebase_operator.api.survival import Apart, Survives
-from lakebase_operator.resources.compute import NO_HAND_OVER
+from lakebase_operator.resources.compute import DRAIN, NO_HAND_OVER
 from lakebase_operator.resources.disk_budgets import SHARE_VARIABLE
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
@@ -44,14 +44,17 @@ _SAFE_SESSION_OPTIONS = "-c session_preload_libraries= -c local_preload_librarie
 _HAND_OVER = f"""
 [ -e {CONFIGURATION}/{NO_HAND_OVER} ] && exit 0
 export PGOPTIONS='{_SAFE_SESSION_OPTIONS}'
+query='SELECT NOT pg_is_in_recovery()'
+[ -e {CONFIGURATION}/{DRAIN} ] && query="$query OR EXISTS (SELECT FROM pg_stat_activity WHERE client_addr IS NOT NULL)"
 end=$(($(date +%s) + {_HAND_OVER_SECONDS}))
 while [ "$(date +%s)" -lt "$end" ]; do
-  is_replica=$(timeout 2 {POSTGRES_BIN}/psql -h {DATA}/run -U postgres -d postgres -Atc 'SELECT pg_is_in_recovery()' 2>/dev/null)
-  [ "$is_replica" = f ] || exit 0
+  is_needed=$(timeout 2 {POSTGRES_BIN}/psql -h {DATA}/run -U postgres -d postgres -Atc "$query" 2>/dev/null)
+  [ "$is_needed" = t ] || exit 0
   sleep 0.2
 done
 """
-"""The preStop hook of a compute: a primary whose pod is deleted keeps running until another compute has taken over.
+"""The preStop hook of a compute: a primary whose pod is deleted keeps running until another compute has taken over. With a
+pooler for reads, a replica keeps running until its clients have left.
 
 The wait is bounded by the clock, even on a busy node, because the agent needs the rest of `stop_seconds`. A primary without a
 quorum answers no query, so the hook ends after the query's timeout.

@@ -15,7 +15,7 @@ _POLL_MS_MAX = 60_000
 _RESTORING_MS = 500
 """A restore notes whether the state that it leaves has subscriptions."""
 _DRAINING_MS = 500
-"""A replica that drains is removed when it has no session."""
+"""A replica that drains is removed or restarted when it has no session."""
 _NAMES_MAX = 5
 """The most roles or databases that a message names."""
 
