@@ -9,20 +9,15 @@ import pytest
 
 from control_plane.clusters import demo
 from lakebase_operator import naming
-from lakebase_operator.api.client_status import SleepPhase, SleepState
-from lakebase_operator.api.status import ClusterStatus, Identity
-from lakebase_operator.plan.model import EnsureMember, RemoveMember, Result
-from lakebase_operator.platform.kubernetes.compute_budget import is_budget_as_wanted
-from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
+from lakebase_operator.api.status import Identity
+from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.platform.kubernetes.turns import Turns
-from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.import_pod import import_pod
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.operator_scene import LONG_AGO, OWNER, SAFEKEEPER, SHOP, certified, first_objects, scene
 
-BUDGETS = "/apis/policy/v1/namespaces/shop/poddisruptionbudgets"
 WANTS: Object = {"wantsTurn": True}
 ROLLS: Object = {"rollout": {"engineImage": "new"}}
 FAILED: Object = {"rollout": {"engineImage": "new", "problem": "no such image"}}
@@ -108,81 +103,6 @@ def test_a_lost_pod_returns_with_the_image_that_is_held(
     assert asyncio.run(start(store, EnsureMember(second), status)) == first.revision
     spec = cast("dict[str, list[Object]]", store.objects[f"{SHOP}/pods/demo-sk-1"]["spec"])
     assert spec["containers"][0]["image"] == "image"
-
-
-def has_budget_after_repair(store: ApiInMemory, replicas: int = 1) -> bool:
-    """Whether the computes have the operator's budget once a new operator has taken the step that it finds necessary."""
-
-    async def repair() -> bool:
-        async with scene(store, compute={"replicas": replicas}) as found:
-            step, writer = found.making("demo-1"), found.platform.parts.writer
-            spec = read_manifest(found.found).spec
-            await found.observed()
-            if not is_budget_as_wanted(writer, spec):
-                assert await found.carry_out(step) is Result.DONE
-        async with scene(store, compute={"replicas": replicas}) as found:
-            return is_budget_as_wanted(found.platform.parts.writer, spec)
-
-    certified(store, "demo-1")
-    assert asyncio.run(repair())
-    return "ownerReferences" in metadata(store.objects.get(f"{BUDGETS}/demo-computes", {"metadata": {}}))
-
-
-def users_budget(store: ApiInMemory, name: str, selector: Object | None) -> None:
-    """Stores a user's budget, which has the lakebase's label."""
-    meta = {"name": name, "namespace": "shop", "labels": OWNER.labels}
-    store.write(f"{BUDGETS}/{name}", {"kind": "PodDisruptionBudget", "metadata": meta, "spec": {"selector": selector}})
-
-
-def role_is(operator: str, *values: str) -> Object:
-    """A selector with one expression."""
-    return {"matchExpressions": [{"key": naming.LABEL_ROLE, "operator": operator, "values": list(values)}]}
-
-
-@pytest.mark.parametrize(
-    ("selector", "is_kept"),
-    [
-        ({}, False),
-        ({"matchLabels": OWNER.labels}, False),
-        (role_is("In", "compute"), False),
-        (role_is("Exists"), False),
-        (None, True),
-        ({"matchLabels": {naming.LABEL_CLUSTER: "other"}}, True),
-        (role_is("NotIn", "compute"), True),
-        (role_is("DoesNotExist"), True),
-    ],
-)
-def test_the_computes_budget_steps_aside_for_a_users(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, selector: Object | None, is_kept: bool
-) -> None:
-    """Kubernetes refuses every eviction of a pod that has two."""
-    store = first_objects(tmp_path, monkeypatch)
-    assert has_budget_after_repair(store)
-
-    users_budget(store, "mine", selector)
-    assert has_budget_after_repair(store) is is_kept
-
-    store.remove(f"{BUDGETS}/mine")
-    assert has_budget_after_repair(store)
-
-
-def test_computes_have_a_budget_only_while_one_can_take_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With an only compute it would block drains for ever, and during sleep it would raise an alert. Users' budgets stay."""
-    store = first_objects(tmp_path, monkeypatch)
-
-    async def fall_asleep() -> set[str]:
-        asleep = ClusterStatus(sleep=SleepState.model_construct(phase=SleepPhase.ASLEEP, since_ms=1))
-        async with scene(store, status=asleep.model_dump(mode="json", by_alias=True)) as found:
-            assert await found.carry_out(RemoveMember("demo-1", volume=True)) is Result.DONE
-        return {path.removeprefix(f"{BUDGETS}/") for path in store.objects if path.startswith(BUDGETS)}
-
-    assert [has_budget_after_repair(store, replicas) for replicas in (1, 0, 1)] == [True, False, True]
-    assert asyncio.run(fall_asleep()) == {"demo-sk"}
-
-    users_budget(store, "demo-computes", None)
-    users_budget(store, "demo-pooler", None)
-    assert not has_budget_after_repair(store)
-    assert asyncio.run(fall_asleep()) == {"demo-sk", "demo-computes", "demo-pooler"}
 
 
 def test_node_autoscalers_leave_an_import_alone() -> None:

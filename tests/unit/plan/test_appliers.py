@@ -14,7 +14,7 @@ from lakebase_operator.plan.planner import plan
 
 PLATFORM = Path(lakebase_operator.platform.__file__).parent
 BRANCHES = {
-    "kubernetes/apply.py": 29,
+    "kubernetes/apply.py": 26,
     "kubernetes/apply_endpoints.py": 6,
     "kubernetes/apply_members.py": 46,
     "kubernetes/apply_objects.py": 28,

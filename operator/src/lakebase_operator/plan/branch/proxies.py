@@ -8,7 +8,13 @@ from collections.abc import Collection
 from lakebase_operator import naming
 from lakebase_operator.api.proxy import PoolerState
 from lakebase_operator.api.status import Condition
-from lakebase_operator.plan.branch.endpoints import draining, is_closed_for_sleep, proxy_name, shared_proxy, why_no_primary
+from lakebase_operator.plan.branch.endpoints import (
+    draining,
+    is_closed_for_sleep,
+    proxy_name,
+    shared_proxy,
+    why_no_primary,
+)
 from lakebase_operator.plan.branch.pooler_pause import keep_pause
 from lakebase_operator.plan.branch.roles import has_pooler_role
 from lakebase_operator.plan.branch.rollout import confined, keep_member

@@ -16,7 +16,12 @@ from lakebase_operator.plan.branch.differences import compare
 from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.branch.pooler_pause import pause_for_restart, pause_poolers
 from lakebase_operator.plan.branch.preparation import holds_jobs, is_sealed
-from lakebase_operator.plan.branch.read_scaling import drain_for_restart, drop_or_drain, end_restart_drain, follow_drains
+from lakebase_operator.plan.branch.read_scaling import (
+    drain_for_restart,
+    drop_or_drain,
+    end_restart_drain,
+    follow_drains,
+)
 from lakebase_operator.plan.branch.resize_or_restart import resize_in_place
 from lakebase_operator.plan.branch.roles import needs_libraries, wanted_preloads
 from lakebase_operator.plan.branch.store_check import may_restart

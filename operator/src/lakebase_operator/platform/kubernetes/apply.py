@@ -10,7 +10,6 @@ from http import HTTPStatus
 
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import DatabaseReply, StartKind
@@ -40,7 +39,6 @@ from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoints
 from lakebase_operator.platform.kubernetes.apply_members import MemberApplier
-from lakebase_operator.platform.kubernetes.compute_budget import keep_budget
 from lakebase_operator.platform.kubernetes.custom_resources import read_status, stored_status, with_status
 from lakebase_operator.platform.kubernetes.login_secrets import SUPERUSER, stored_passwords
 from lakebase_operator.platform.kubernetes.nodes import Nodes
@@ -54,7 +52,7 @@ from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pod_status import members_of_branches
 from lakebase_operator.platform.kubernetes.resize import resize
 from lakebase_operator.platform.kubernetes.source_logins import compare_with_source
-from lakebase_operator.platform.kubernetes.watch_cache import BUDGET, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.network_policy import policies
@@ -108,9 +106,6 @@ class Applier:
                 # Before the member: once the last pooler is gone, no step would be repeated.
                 for kind, name in undeclared(self._owner, cluster.spec):
                     await self._writer.delete(kind, name)
-                if (status := stored_status(found)) is not None and status.is_asleep:
-                    # Monitoring takes a budget without pods for an outage.
-                    await self._writer.delete(BUDGET, naming.compute_budget(self._owner.name))
                 await self._members.remove(step)
                 # The disruption budget must shrink with the number of safekeepers, or no node could be drained.
                 await self._put_budget(found, cluster)
@@ -174,8 +169,6 @@ class Applier:
         has_policies = self._parts.settings.has_network_policies
         for document in shared_by(step.manifest.role, self._owner, cluster.spec, has_network_policies=has_policies):
             await self._writer.put(document)
-        if step.manifest.role is Role.COMPUTE:
-            await keep_budget(self._writer, cluster.spec)
 
     async def _set_owners(self, *, kept: bool) -> None:
         """Sets the owner references that decide what is deleted with the lakebase. kept: volumes and authority outlive it.

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from dataclasses import replace
 
 from lakebase_operator import naming
@@ -15,6 +16,7 @@ from lakebase_operator.platform import CallRefused, StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply import Applier
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
+from lakebase_operator.platform.kubernetes.compute_budget import ComputeBudget
 from lakebase_operator.platform.kubernetes.custom_resources import (
     AcceptedBranch,
     AcceptedManifest,
@@ -68,6 +70,7 @@ class KubernetesPlatform:
         self.parts = Parts(writer, settings, self._previous.templates, of_host)
         self.observer = Observer(self.parts, nodes)
         self._applier = Applier(self.parts, nodes, self.seen)
+        self._budget = ComputeBudget(writer)
 
     def seen(self, found: Object) -> None:
         """Stores the LakebaseCluster or the Branch, unless a newer version is already known, and tells its family."""
@@ -87,13 +90,14 @@ class KubernetesPlatform:
             self.parts.exits.pod_gone(self.observer.clocks.last(found, now), now)
 
     async def observe(self, cluster: Declared) -> Observed:
-        """Applies the network policies, then observes the lakebase and adds the state of its manifest."""
+        """Applies the network policies and the computes' budget, then observes the lakebase and adds the state of its manifest."""
         if not cluster.spec.paused:
             # The policies must admit the operator before it polls. No step can do this: an operator that reaches no member
             # restarts none, and a member awaiting its restart gets no step. Other members' steps report any errors.
             with contextlib.suppress(ApiFailed, CallRefused, TimeoutError):
                 async with asyncio.timeout(_LET_IN_SECONDS):
                     await self._applier.let_in()
+        await self._budget.keep(cluster.spec, time.monotonic())
         found, declared, host = self.found, self._declared, None
         if isinstance(declared, AcceptedBranch):
             host = self._family.host(declared.declared(found, stored_status(found)))

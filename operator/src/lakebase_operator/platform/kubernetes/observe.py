@@ -16,7 +16,6 @@ from lakebase_operator.plan.model import Observed, ObservedMember, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem, StorageTrouble
 from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.compute_budget import is_budget_as_wanted
 from lakebase_operator.platform.kubernetes.copied_namespace import is_stray
 from lakebase_operator.platform.kubernetes.custom_resources import read_request, read_status
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
@@ -244,8 +243,6 @@ class Observer:
             return ""
         # The disruption budget depends on the number of voting safekeepers, which changes.
         if role is Role.SAFEKEEPER and not self._objects.has(self._budget):
-            return ""
-        if role is Role.COMPUTE and not is_budget_as_wanted(self._parts.writer, spec):
             return ""
         # Network policies may have been enabled after the member was created.
         if not all(self._objects.has(policy) for policy in self._policies):
