@@ -138,10 +138,11 @@ def test_pause_waits_for_transactions_and_ends_by_itself(pooler: Member) -> None
 
 @pytest.mark.promise("Behind the pooler, a killed primary fails only open transactions")
 def test_failover_fails_only_open_transactions(scene: Scene, pooler: Member) -> None:
-    """The old primary still runs, so only the proxy can end PgBouncer's connections to it."""
+    """The old primary still runs, so only the proxy can end PgBouncer's connections to it. A drain keeps only readers."""
+    assert scene.route.read_write is not None
     with ThreadPoolExecutor() as threads, pooler.connect() as idle, closing(pooler.connect()) as busy:
         busy.execute("begin")
-        pooler.route(Route())
+        pooler.route(Route(draining=(scene.route.read_write.member,)))
         with pytest.raises(psycopg.OperationalError):
             busy.execute("commit")
         answer = threads.submit(value, idle, "select 1")

@@ -1,8 +1,8 @@
 """What an autoscaler of replicas needs: a selector of those that serve, and replicas that finish their queries before they go.
 
 A replica that is one too many *drains*: its grant is marked, so it leaves the endpoints and the poolers' routes, but keeps its
-sessions. It is dropped when they have ended. With a pooler for reads, a replica also drains before a restart. `rollout.py` chooses
-the replica.
+sessions. It is dropped when they have ended. With a pooler for reads, a replica also drains before a restart. `rollout.py`
+chooses the replica.
 """
 
 from collections.abc import Sequence

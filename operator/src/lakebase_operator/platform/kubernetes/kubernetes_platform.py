@@ -90,7 +90,7 @@ class KubernetesPlatform:
             self.parts.exits.pod_gone(self.observer.clocks.last(found, now), now)
 
     async def observe(self, cluster: Declared) -> Observed:
-        """Applies the network policies and the computes' budget, then observes the lakebase and adds the state of its manifest."""
+        """Applies network policies and the computes' budget, then observes the lakebase and adds the state of its manifest."""
         if not cluster.spec.paused:
             # The policies must admit the operator before it polls. No step can do this: an operator that reaches no member
             # restarts none, and a member awaiting its restart gets no step. Other members' steps report any errors.
