@@ -529,6 +529,9 @@ spec:
                       description: Since this Unix time in milliseconds, the replica gets no new clients. It is removed when its sessions
                         have ended.
                       format: int64
+                    drainsForRestart:
+                      description: The replica is then restarted instead.
+                      type: boolean
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
@@ -1991,6 +1994,9 @@ spec:
                               description: Since this Unix time in milliseconds, the replica gets no new clients. It is removed when
                                 its sessions have ended.
                               format: int64
+                            drainsForRestart:
+                              description: The replica is then restarted instead.
+                              type: boolean
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array

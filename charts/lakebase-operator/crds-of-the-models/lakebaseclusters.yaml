@@ -2099,6 +2099,9 @@ spec:
                       description: Since this Unix time in milliseconds, the replica gets no new clients. It is removed when its sessions
                         have ended.
                       format: int64
+                    drainsForRestart:
+                      description: The replica is then restarted instead.
+                      type: boolean
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
@@ -3561,6 +3564,9 @@ spec:
                               description: Since this Unix time in milliseconds, the replica gets no new clients. It is removed when
                                 its sessions have ended.
                               format: int64
+                            drainsForRestart:
+                              description: The replica is then restarted instead.
+                              type: boolean
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array

@@ -312,10 +312,12 @@ spec:
 
             [ -e /etc/lakebase/no-hand-over ] && exit 0
             export PGOPTIONS='-c session_preload_libraries= -c local_preload_libraries= -c role=none'
+            query='SELECT NOT pg_is_in_recovery()'
+            [ -e /etc/lakebase/drain ] && query="$query OR EXISTS (SELECT FROM pg_stat_activity WHERE client_addr IS NOT NULL)"
             end=$(($(date +%s) + 8))
             while [ "$(date +%s)" -lt "$end" ]; do
-              is_replica=$(timeout 2 /usr/lib/postgresql/17/bin/psql -h /var/lib/lakebase/run -U postgres -d postgres -Atc 'SELECT pg_is_in_recovery()' 2>/dev/null)
-              [ "$is_replica" = f ] || exit 0
+              is_needed=$(timeout 2 /usr/lib/postgresql/17/bin/psql -h /var/lib/lakebase/run -U postgres -d postgres -Atc "$query" 2>/dev/null)
+              [ "$is_needed" = t ] || exit 0
               sleep 0.2
             done
   volumes:
