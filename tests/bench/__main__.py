@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from bench import (
+    autoscale,
     backups,
     branches,
     bulk_load,
@@ -73,6 +74,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "pooler_in_pod": (("W-pooler-reads",), pooler.measure_in_pod),
     "sleep": (("W-wake",), sleep.measure),
     "warm_again": (("warm-failover", "warm-wake"), warm_again.measure),
+    "autoscale": (("autoscale",), autoscale.measure),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
     "scale": (("scale",), scale.measure),
     "writer_changes": (("P13", "P13-max", "P13-planned", "P13-planned-max"), writer_changes.measure),
@@ -108,6 +110,7 @@ LONG: Sequence[str] = (
         "slow_backups",
         "backup_restores",
         "standby",
+        "autoscale",
         "bulk_load",
         "scale",
         "rig_check",

@@ -8,7 +8,7 @@ from types import ModuleType
 
 import pytest
 
-from bench import report, reshard, scale
+from bench import autoscale, report, reshard, scale
 from bench.report import Row, fact
 from bench.servers import ending
 from lakebase_testing.environment import Unavailable
@@ -176,3 +176,10 @@ def test_scale_is_refused_without_room_and_names_a_size_that_fits() -> None:
     with pytest.raises(Unavailable, match="write a whole number"):
         scale.larger_size("10GB", 54 * 10**9)
     assert scale.larger_size("19", 54 * 10**9) == 19
+
+
+def test_rare_seconds_count_with_their_share_of_the_transactions() -> None:
+    """Seconds above the request are played as often as common ones, so unweighted they would be the p99."""
+    common, rare = autoscale.Moment(0.2, 0.5, weight=0.995), autoscale.Moment(0.6, 0.5, weight=0.005)
+
+    assert autoscale.p99_ms([(common, [0.001] * 99 + [0.002]), (rare, [1.0] * 300)]) == 2

@@ -1,46 +1,20 @@
 """The rule for the computes' size, on steps of the load and on a recorded day. `pytest -s` prints the figures of the manual."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import groupby, pairwise
-from pathlib import Path
 
 import pytest
 
 from lakebase_operator.api.compute_size import ComputeAutoscale, ComputeSize
-from lakebase_operator.plan.operations.sizes.load import CPU_SHARE, INTERVAL_MS, track
-from lakebase_operator.plan.operations.sizes.rule import choose, size_of
+from lakebase_operator.plan.operations.sizes.load import CPU_SHARE
+from lakebase_operator.plan.operations.sizes.rule import choose
 from lakebase_operator.plan.operations.sizes.step_types import Load, Size, Usage
+from lakebase_testing.size_replay import CPU, CPU_MAX, READING_SECONDS, follow, recorded_day, requests
 
-DAY = Path(__file__).with_name("recorded_day.txt")
 GIB = 1 << 30
-CPU = ComputeAutoscale.model_validate({"cpu": {"min": "250m", "max": 8}})
 MEMORY = ComputeAutoscale.model_validate({"memory": {"min": "1Gi", "max": "16Gi"}})
-READING_SECONDS = INTERVAL_MS // 1000
 MINUTE = 60 // READING_SECONDS
 """In readings."""
-
-
-def follow(limits: ComputeAutoscale, usages: Iterable[Usage | None], known: ComputeSize | None = None) -> list[Size]:
-    """The size after each reading of one primary, by an operator that has just started."""
-    load, size, sizes = Load(), known or ComputeSize(), list[Size]()
-    for number, usage in enumerate(usages):
-        load = track(load, {"demo-0": usage}, "demo-0", number * INTERVAL_MS, limits.shrink_after)
-        size = choose(limits, size, load, number * INTERVAL_MS, Size())
-        sizes.append(size_of(size))
-    return sizes
-
-
-def readings(used: Sequence[float], waiting: float = 0) -> Iterator[Usage]:
-    """The readings of a compute that uses so many thousandths of a processor in each second."""
-    total_us = 0.0
-    for second in range(0, len(used), READING_SECONDS):
-        yield Usage(round(total_us), round(total_us * waiting), 0, 0)
-        total_us += 1000 * sum(used[second : second + READING_SECONDS])
-
-
-def requests(used: Sequence[float], waiting: float = 0) -> list[int]:
-    """The CPU request in each second."""
-    return [size.cpu for size in follow(CPU, readings(used, waiting)) for _ in range(READING_SECONDS)]
 
 
 def changes(values: Iterable[int]) -> list[int]:
@@ -112,27 +86,20 @@ def test_counter_that_falls_and_jumps_back_is_no_load() -> None:
     assert changes(size.cpu for size in follow(CPU, usages)) == [250]
 
 
-def recorded_day(path: Path = DAY) -> list[float]:
-    """The CPU in each second, if each request costs the same and the busiest ten seconds take 70 % of `max`."""
-    counts = [int(word) for line in path.read_text().splitlines() if line[0] != "#" for word in line.split()]
-    each = 8000 * CPU_SHARE / max(counts)
-    return [count * each for count in counts for _ in range(10)]
-
-
 def figures(used: Sequence[float]) -> tuple[float, float, list[int], list[int]]:
     """The mean request as a share of `max`, the share of seconds above the request, and when it rises and falls."""
     found = requests(used)
     steps = [(second, after - before) for second, (before, after) in enumerate(pairwise(found)) if after != before]
     short = sum(demand > size for demand, size in zip(used, found, strict=True)) / len(used)
     rises, falls = ([second for second, by in steps if by * sign > 0] for sign in (1, -1))
-    return sum(found) / len(found) / 8000, short, rises, falls
+    return sum(found) / len(found) / CPU_MAX, short, rises, falls
 
 
 @pytest.mark.promise(
     "Over a recorded day, requests average at most half of a fixed size for the peak, without flapping"
 )
 def test_recorded_day_takes_half_of_a_fixed_size() -> None:
-    """The limit is the fixed size all day, so only seconds above the request can be slower, and only on a busy node."""
+    """`tests/bench/autoscale.py` measures what these requests do to latency."""
     mean, short, rises, falls = figures(recorded_day())
 
     print(f"mean {mean:.0%}, short in {short:.2%} of the seconds, {len(rises)} rises and {len(falls)} falls")
