@@ -45,7 +45,7 @@ _BANDS = (0, 0.3, 0.45, 0.6, 0.75, 1, float("inf"))
 _DRAWS = 6
 _ROUNDS = 3
 _CONNECTIONS = 16
-# About a millisecond, like a job of the neighbour.
+# It takes 2 to 3 ms on a Xeon of 2.0 GHz.
 _QUERY = b"select sum(abalance) from pgbench_accounts where aid <= 4000"
 _NEIGHBOUR = """
 import random, sys, time, timeit
@@ -106,7 +106,7 @@ def measure() -> list[Row]:
                         assert neighbour.stdout.readline() == "\n", "the neighbour did not start"
                         _place([neighbour.pid], groups / "neighbour", cores[1])
                         played[case, follows].append((moment, _latencies(connections, arrivals)))
-            # The machine's speed drifts: with a single calibration, the load would not be the demand.
+            # A query's cost changes with the rate and with the machine's speed, so each moment calibrates the next.
             used = (of_processes(compute) - before).cpu_seconds / len(played)
             cost_seconds = used / len(arrivals)
             print(f"  demand {moment.demand:.2f}, used {used:.2f}; {1000 * cost_seconds:.2f} ms a query", flush=True)

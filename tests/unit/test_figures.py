@@ -96,6 +96,15 @@ def test_the_guide_has_the_wait_for_the_fixture() -> None:
     assert f"{stored()['R-fixture-at-once']['ours']:.1f} s" in (TOP / "docs/guides/python.md").read_text()
 
 
+def test_the_guide_has_the_latency_of_autoscaled_requests() -> None:
+    """The benchmark page does not have these rows, and their misses must not be left out."""
+    guide = (TOP / "docs/guides/configure.md").read_text()
+
+    for case in ("idle", "half", "full"):
+        row = stored()[f"autoscale-{case}"]
+        assert f"| {str(row['what']).partition(' uses ')[2]} | {row['ratio']:.1f} |" in guide
+
+
 def test_tables_show_new_results_with_missed_goals_and_single_rounds(copy: Path) -> None:
     """A shorter time reaches its goal, as a higher rate does. Other tables stay as they are."""
     head = ["| row | what | Lakebase | peer | ratio | goal | spread |", "|---|---|---|---|---|---|---|"]
