@@ -7,6 +7,7 @@ import asyncio
 import json
 import os
 import pty
+import signal
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,6 +23,8 @@ from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
 from lakebase import Error, local
+from lakebase_operator.platform.admin_replies import LogStatus
+from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.directory import (
     LOCAL_PROXY,
@@ -143,6 +146,42 @@ def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: Local
     assert child.status().term > term
     assert rows(child) == [1, 2, 3, 4, 6, 7]
     child.delete()
+    wait_no_branch_is_left(lakebase)
+
+
+def test_a_damaged_copy_of_a_branchs_log_is_replaced(lakebase: LocalLakebase) -> None:
+    """Regression: the lakebase's own log was whole, so nothing replaced the safekeeper, and the branch stayed a copy short."""
+    branch, damaged = lakebase.branch("damaged"), f"{NAME}-sk-2"
+    insert(branch, 2)
+    identity = branch.settled().identity
+    assert identity is not None
+    log = lakebase.directory.volume(damaged) / "data" / "logs" / identity.cluster / identity.branch
+
+    def has_joined() -> bool:
+        status = cast("dict[str, list[object]]", lakebase.admin(damaged).get("/v1/status"))
+        reports = map(LogStatus.model_validate, status["logs"])
+        return any(it.branch == identity.branch and it.configuration.new_members is None for it in reports)
+
+    said = len(lakebase.directory.log(damaged).read_text())
+    # Frozen, it cannot write the control files again.
+    assert procfs.send(lakebase.process(damaged), signal.SIGSTOP)
+    for copy in ("control.0", "control.1"):
+        (log / copy).write_bytes(bytes((log / copy).stat().st_size))
+    lakebase.kill(damaged)
+    wait_for(
+        "the deletion of the damaged copy", lambda: "log deleted" in lakebase.directory.log(damaged).read_text()[said:]
+    )
+    wait_for("the end of the change of members", has_joined)
+
+    # Now a commit needs the new copy.
+    other = lakebase.process(f"{NAME}-sk-0")
+    assert procfs.send(other, signal.SIGSTOP)
+    try:
+        insert(branch, 3)
+    finally:
+        procfs.send(other, signal.SIGCONT)
+    assert rows(branch) == [1, 2, 3]
+    branch.delete()
     wait_no_branch_is_left(lakebase)
 
 
