@@ -67,7 +67,7 @@ spec:
                     maxProperties: 200
                     type: object
                     x-kubernetes-validations:
-                    - message: 'a setting that Lakebase makes itself: leave it out (docs/reference/compute.md lists them)'
+                    - message: 'a setting that Lakebase makes itself: leave it out (`kubectl lakebase render -f FILE` names it)'
                       rule: self.all(name, !(name in ['archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode',
                         'config_file', 'data_directory', 'external_pid_file', 'file_copy_method', 'fsync', 'full_page_writes', 'hba_file',
                         'hot_standby', 'ident_file', 'io_method', 'listen_addresses', 'port', 'primary_conninfo', 'primary_slot_name',

@@ -48,7 +48,7 @@ Parameters = Annotated[
         json_schema_extra=rules(
             (
                 f"self.all(name, !(name in {sorted(REFUSED)}))",
-                "a setting that Lakebase makes itself: leave it out (docs/reference/compute.md lists them)",
+                "a setting that Lakebase makes itself: leave it out (`kubectl lakebase render -f FILE` names it)",
             ),
             (
                 "!('wal_level' in self) || self['wal_level'] != 'minimal'",
