@@ -77,7 +77,7 @@ def test_deleted_lakebase_keeps_no_turn(monkeypatch: pytest.MonkeyPatch) -> None
     failed: Object = {**lakebase("u"), "status": {"maintenance": {"rollout": rollout}}}
 
     async def delete() -> None:
-        async with looked_after(ApiInMemory()) as fleet:
+        async with looked_after(ApiInMemory().answer) as fleet:
             await fleet.seen(failed, False)
             assert fleet.turns.stopped_by() == "shop/demo"
 
