@@ -47,6 +47,7 @@ _ROUNDS = 3
 _CONNECTIONS = 16
 # It takes 2 to 3 ms on a Xeon of 2.0 GHz.
 _QUERY = b"select sum(abalance) from pgbench_accounts where aid <= 4000"
+# Runs short jobs at random times, which use the given share of a core. With a share of 0 it only waits to be ended.
 _NEIGHBOUR = """
 import random, sys, time, timeit
 job = lambda: sum(range(50_000))
