@@ -10,7 +10,7 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.kubeconfig import find_access
 from lakebase_operator.platform.kubernetes.role_secrets import LABEL, RoleSecrets
-from lakebase_operator.platform.scram_verifiers import NoPassword
+from lakebase_operator.postgres.scram_verifiers import NoPassword
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_testing.examples import example_manifest
 from lakebase_testing.kubernetes import CommandFailed, Lakebase, Namespace

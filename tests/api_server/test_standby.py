@@ -9,7 +9,7 @@ from typing import cast
 
 import pytest
 
-from lakebase_operator.platform.scram_verifiers import new_verifier
+from lakebase_operator.postgres.scram_verifiers import new_verifier
 from lakebase_operator.resources.source_logins import key_of
 from lakebase_testing.kubernetes import Document, Lakebase, Namespace, wait_for
 from simulated_nodes.pods import ended

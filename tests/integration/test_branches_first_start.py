@@ -8,7 +8,8 @@ from typing import LiteralString
 import psycopg
 import pytest
 
-from lakebase_operator.platform.bootstrap_database import Declaration, DeclarationFailed, declare
+from lakebase_operator.postgres.connection import DeclarationFailed
+from lakebase_operator.postgres.declare.bootstrap import Declaration, declare
 from lakebase_testing.backups import exported_backup
 from lakebase_testing.environment import environment
 from lakebase_testing.local import LocalBranch, LocalLakebase, superuser_dsn

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.platform.migration_poll import is_migrated
+from lakebase_operator.postgres.inspect.migrations import is_migrated
 from lakebase_testing.clients import Inserters, stored_ids
 from lakebase_testing.environment import IS_SOAK, TESTED_MAJOR
 from lakebase_testing.local import LocalLakebase

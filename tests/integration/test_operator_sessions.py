@@ -6,8 +6,9 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from lakebase_operator.platform.bootstrap_database import Declaration, DeclarationFailed, declare
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.connection import DeclarationFailed
+from lakebase_operator.postgres.declare.bootstrap import Declaration, declare
+from lakebase_operator.postgres.login import Login
 from lakebase_operator.resources.member_manifest import digest
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup, number, value

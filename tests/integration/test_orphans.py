@@ -8,8 +8,8 @@ from collections.abc import Generator
 
 import pytest
 
-from lakebase_operator.platform.bootstrap_database import DeclarationFailed, ask
-from lakebase_operator.platform.orphans import Orphan, orphans
+from lakebase_operator.postgres.connection import DeclarationFailed, ask
+from lakebase_operator.postgres.inspect.orphans import Orphan, orphans
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup, number, value
 from lakebase_testing.waiting import hold, wait_for

@@ -8,9 +8,9 @@ import pytest
 
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.plan.roles_model import Tenant
-from lakebase_operator.platform.bootstrap_database import Declaration, declare
-from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.tenant_databases import ensure_tenant
+from lakebase_operator.postgres.declare.bootstrap import Declaration, declare
+from lakebase_operator.postgres.declare.tenant_databases import ensure_tenant
+from lakebase_operator.postgres.login import Login
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup, value
 

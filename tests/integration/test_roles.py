@@ -11,8 +11,8 @@ import pytest
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.roles_model import Entry, PoolerRole, RotatedRole
-from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.role_passwords import RolePasswords
+from lakebase_operator.postgres.declare.declared_entries import declare_entries
 from lakebase_testing.environment import scratch
 from lakebase_testing.examples import EXAMPLES, example_field
 from lakebase_testing.local import LocalLakebase, superuser_dsn

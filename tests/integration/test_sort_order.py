@@ -1,7 +1,7 @@
 """Another version of ICU or glibc may sort text differently, so that index scans miss rows: the status must warn people."""
 
-from lakebase_operator.platform.bootstrap_database import ask
-from lakebase_operator.platform.sort_order import sorted_otherwise
+from lakebase_operator.postgres.connection import ask
+from lakebase_operator.postgres.inspect.collations import sorted_otherwise
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
 

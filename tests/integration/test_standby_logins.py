@@ -11,12 +11,12 @@ from control_plane.clusters import demo
 from lakebase_operator.api.roles import Ensure
 from lakebase_operator.plan.operations.standby.step_types import LoginsReply
 from lakebase_operator.plan.roles_model import AuthorityNote
-from lakebase_operator.platform.bootstrap_database import session
-from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.kubernetes.cross_signing import root_key_id
 from lakebase_operator.platform.local.role_passwords import RolePasswords
-from lakebase_operator.platform.scram_verifiers import has_other_password
 from lakebase_operator.platform.source_logins import compare_logins
+from lakebase_operator.postgres.connection import session
+from lakebase_operator.postgres.declare.declared_entries import declare_entries
+from lakebase_operator.postgres.scram_verifiers import has_other_password
 from lakebase_operator.resources.source_logins import logins_statement
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup

@@ -10,8 +10,8 @@ from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.plan.roles_model import Entry, Tenant, TenantLogins, label
-from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.role_passwords import RolePasswords
+from lakebase_operator.postgres.declare.declared_entries import declare_entries
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
 

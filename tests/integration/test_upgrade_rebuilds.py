@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from lakebase_operator.cli.verbs.upgrade_rebuilds import rebuilds
-from lakebase_operator.platform.bootstrap_database import ask
+from lakebase_operator.postgres.connection import ask
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
 

@@ -185,7 +185,7 @@ def health(lakebase: LocalLakebase) -> list[dict[str, object]]:
 _INTERRUPTED = """
 import os, signal, subprocess, sys
 from lakebase_operator.__main__ import main
-from lakebase_operator.cli.verbs.migrate.psql import Session
+from lakebase_operator.postgres.psql import Session
 text, victim, send = sys.argv.pop(1), sys.argv.pop(1), Session.send
 
 def interrupted(self, statements):

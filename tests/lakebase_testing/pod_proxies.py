@@ -22,7 +22,7 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.proxy import PoolerReport, ProxyReport, Route, Target
 from lakebase_operator.api.services import Services
 from lakebase_operator.api.status import Identity
-from lakebase_operator.platform.declared_roles import ensure_pooler
+from lakebase_operator.postgres.declare.declared_roles import ensure_pooler
 from lakebase_operator.proxy.pgbouncer_handover import LIBRARY_VARIABLE
 from lakebase_operator.resources import pg_hba
 from lakebase_operator.resources import pooler_config as rendering

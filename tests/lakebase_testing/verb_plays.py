@@ -22,13 +22,14 @@ from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.plan.model import RequestKind
-from lakebase_operator.platform import bootstrap_database, mirror_call
+from lakebase_operator.platform import mirror_call
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.kubernetes.watch_cache import labels
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.branch_homes import all_branches
 from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.site import LocalSite
+from lakebase_operator.postgres import connection
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.site import DATA
 from lakebase_operator.resources.site import Port, Role
@@ -60,7 +61,7 @@ def play_orphans(scene: Scene) -> None:
     def ask(_: str, __: str, statements: str) -> str:
         return found if "lakebase_orphans" in statements else '["app"]'
 
-    scene.monkeypatch.setattr(bootstrap_database, "ask", ask)
+    scene.monkeypatch.setattr(connection, "ask", ask)
 
 
 def play_mirror(scene: Scene) -> None:
@@ -79,7 +80,7 @@ def play_mirror(scene: Scene) -> None:
         return "7"
 
     scene.monkeypatch.setattr(mirror_call, "call_mirror", call_mirror)
-    scene.monkeypatch.setattr(bootstrap_database, "ask", ask)
+    scene.monkeypatch.setattr(connection, "ask", ask)
 
 
 def play_history(scene: Scene) -> None:
@@ -282,7 +283,7 @@ def play_drill(scene: Scene, *, honours_conditions: bool = True) -> None:
     in_others = f"*check-store*) lakebase;; *string_agg*) /bin/cat {root}/rows;; *INSERT*) psql;;"
     scene.program("kubectl", f'case "$*" in {in_compute} {in_others} esac')
     scene.monkeypatch.setattr("secrets.token_hex", lambda _=0: "abcdef")
-    scene.monkeypatch.setattr(bootstrap_database, "ask", lambda *_: (root / "rows").read_text())  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]  # It reads none of them.
+    scene.monkeypatch.setattr(connection, "ask", lambda *_: (root / "rows").read_text())  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]  # It reads none of them.
     scene.monkeypatch.setattr(Person, "seconds", staticmethod(time.monotonic))
     primary: list[Callable[[], bool]] = []
 

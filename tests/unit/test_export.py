@@ -15,10 +15,10 @@ from lakebase_operator.api.status import ClusterStatus, Identity, ShardGrant
 from lakebase_operator.cli.kubernetes.export import export
 from lakebase_operator.cli.kubernetes.target import with_lakebase
 from lakebase_operator.platform.kubernetes.custom_resources import with_status
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.export_pod import export_pod
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.templates import Defaults
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.api_in_memory import ApiInMemory, as_current_cluster
 
 SHOP = "/api/v1/namespaces/shop"

@@ -9,7 +9,7 @@ from lakebase_operator.api.status import ClusterStatus, ShardGrant
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.history.listing import Listing, list_history
 from lakebase_operator.platform.history.servers import Json, Kind, Servers, Topic, written
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 _XIDS = range(10, 40)
 

@@ -13,7 +13,7 @@ from lakebase_operator.platform.history.catalog import PG_DATABASE
 from lakebase_operator.platform.history.servers import Json, Kind, Servers
 from lakebase_operator.platform.history.xid_and_restore_point import before_transaction
 from lakebase_operator.platform.point_in_time_parser import TypedMoment
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 _DROP, _OTHER = 20, 21
 _ONCE = {0x800: 0, 0x880: _DROP}

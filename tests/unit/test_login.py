@@ -5,7 +5,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 
 import pytest
 
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 
 PASSWORDS = ["a/b", "@:?#[]%41 &=+", "back\\slash:colon", "grün", "plain"]
 

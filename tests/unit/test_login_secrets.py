@@ -12,10 +12,10 @@ from lakebase_operator.plan.model import (
     DeclareDatabase,
     Result,
 )
-from lakebase_operator.platform.bootstrap_database import Declaration
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.declare.bootstrap import Declaration
+from lakebase_operator.postgres.login import Login
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.operator_scene import (

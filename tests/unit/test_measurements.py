@@ -8,8 +8,8 @@ from control_plane import observations
 from lakebase_operator.api.client_status import SleepPhase, SleepState, StorageSleep
 from lakebase_operator.platform import measurements
 from lakebase_operator.platform.measurements import Measurements, measure
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.summary.situation import Measured
+from lakebase_operator.user_messages import CommandFailed
 
 STATUS = observations.well().status.but(replicas=2)
 ANSWERS = {

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from lakebase_operator.cli.target import PrimaryShell
 from lakebase_operator.cli.verbs.past_wal import Commit, PastWal, Stretch, Unreadable, Write
+from lakebase_operator.postgres.shell import PrimaryShell
 
 END = 0x10001000
 TIME = "2026-12-22 08:14:03.000000 $(date +%Z)"

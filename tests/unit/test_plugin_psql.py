@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from lakebase_operator.cli.plugin import main
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.api_in_memory import as_current_cluster
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from lakebase_operator.api.point_in_time import parse_moment
 from lakebase_operator.platform.point_in_time_parser import read_duration_ms, read_moment
-from lakebase_operator.platform.user_messages import time_text
+from lakebase_operator.user_messages import time_text
 
 NOW = datetime(2026, 12, 22, 23, 30, tzinfo=UTC)
 """In Berlin it is the next day already."""

@@ -35,7 +35,7 @@ create_engine(f"postgresql+psycopg://app@HOST:{port}/app").connect()
 """
 SEED = """
 from lakebase._seeding import _connect
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 _connect(Login("127.0.0.1", port, "app", "secret", "app"))
 """
 CASES = {

@@ -5,7 +5,7 @@ import pytest
 from control_plane.clusters import demo
 from lakebase_operator.api.status import ClusterStatus, Condition, ReshardCause, ReshardRecord, ShardGrant
 from lakebase_operator.cli.verbs.reshard import confirmation, counts_to_declare
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 SHARDS = tuple(ShardGrant(shard=n, begin=n, end=n + 1, generation=1) for n in range(2))
 SEEN = ClusterStatus(observed_generation=5, declared_shards=2, shards=SHARDS[:1])

@@ -13,7 +13,7 @@ from lakebase_operator.cli.commands_and_options import lakebase
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.restore import restore
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.scripted_target import scripted
 
 NOW = datetime(2026, 12, 22, 8, 0, tzinfo=UTC)

@@ -26,7 +26,7 @@ from lakebase_operator.cli.verbs.undo.recover import recover
 from lakebase_operator.cli.verbs.undo.revert import Outcome, take_back, why_not_applied
 from lakebase_operator.naming import ANNOTATION_IDENTITY, check_cluster_name
 from lakebase_operator.platform.local.invocation import FROM_PYTHON
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 
 _Result = TypeVar("_Result")
 

@@ -16,9 +16,8 @@ from psycopg.conninfo import make_conninfo
 from lakebase._calls import Calls, Named, outside_event_loop
 from lakebase._databases import TIMEOUT_SECONDS, Branch
 from lakebase._error import Error
-from lakebase_operator.platform.bootstrap_database import session
-from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.connection import Connection, session
+from lakebase_operator.postgres.login import Login
 
 # `SET LOGGED` rewrites a table, which may take long. A lock is held only by a transaction that the seed has left open.
 _SETTINGS = {

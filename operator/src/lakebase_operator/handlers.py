@@ -47,7 +47,6 @@ from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.measurements import Measurements, measure, read_port
 from lakebase_operator.platform.rounds import TimeShare
 from lakebase_operator.platform.top_statements import statements_for_page
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, DATABASE, Object
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port
@@ -55,6 +54,7 @@ from lakebase_operator.summary.situation import Situation
 from lakebase_operator.ui.loopback_listener import serve
 from lakebase_operator.ui.routes_and_headers import Documents
 from lakebase_operator.ui.state_json import document
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_operator.view_model import Snapshot, from_observed
 
 _log = logging.getLogger("lakebase.operator")

@@ -12,7 +12,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.passwords import Passwords
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import as_current_cluster
 from lakebase_testing.verb_scene import MANIFEST, SECRETS, SHOP, Scene

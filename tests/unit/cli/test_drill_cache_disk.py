@@ -8,7 +8,7 @@ from rich.console import Console
 from lakebase_operator.cli.target import ComputeDisk
 from lakebase_operator.cli.verbs.drill.cache_disk import Cache, judge, measure
 from lakebase_operator.cli.verbs.drill.report import Report, picture
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 
 def printed(kind: str, pages: int, seconds: float) -> str:

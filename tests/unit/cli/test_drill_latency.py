@@ -3,7 +3,7 @@
 import pytest
 
 from lakebase_operator.cli.verbs.drill.latency import Histogram, Latency, between, histogram
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 
 def reading(fast: int, slow: int, endless: int) -> Histogram:

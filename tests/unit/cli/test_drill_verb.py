@@ -2,9 +2,9 @@
 
 import pytest
 
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.site import Role
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.verb_plays import play_drill, play_member
 from lakebase_testing.verb_scene import SHARD, Scene
 

@@ -7,10 +7,10 @@ from lakebase_operator.cli.verbs.migrate.access import role_facts
 from lakebase_operator.cli.verbs.migrate.commands import read_source
 from lakebase_operator.cli.verbs.migrate.dumps import split_entries, split_statements, without_column_versions
 from lakebase_operator.cli.verbs.migrate.obstacles import version_obstacle
-from lakebase_operator.cli.verbs.migrate.psql import shown
 from lakebase_operator.cli.verbs.migrate.roles import Setting, setting_values
 from lakebase_operator.cli.verbs.migrate.schema import comparable
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import shown
+from lakebase_operator.user_messages import CommandFailed
 
 
 @pytest.mark.parametrize(

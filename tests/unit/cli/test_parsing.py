@@ -16,7 +16,7 @@ from lakebase_operator.cli.verb_loader import load
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.passwords import Passwords
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 
 PROGRAMS = {"lakebase": lakebase(), "lakebase-operator": operator(), "kubectl lakebase": plugin()}
 Parse = Callable[[str], dict[str, object]]

@@ -19,8 +19,8 @@ from lakebase_operator.cli.parsing import Program, Verb
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.users import OtherLogins, find_user
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.verb_plays import (
     play_available_branch,
     play_backups,

@@ -13,7 +13,7 @@ from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.passwords import Passwords
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 
 
 @pytest.mark.parametrize("password", ["a/b", "@:?#[]%41 &=+", "grün", ""])

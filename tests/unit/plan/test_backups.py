@@ -43,7 +43,7 @@ from lakebase_operator.plan.operations.backup.runs import (
 )
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.scripted_target import scripted
 
 HOUR_MS = 3_600_000

@@ -13,7 +13,7 @@ use transfer::export::ExportedCatalogs;
 
 use crate::{Failure, Upgrade};
 
-/// Lists the slots to create: `docs/formats/slots.md`. The operator reads it (`platform/first_start.py`).
+/// Lists the slots to create: `docs/formats/slots.md`. The operator reads it (`postgres/declare/first_start.py`).
 const FILE: &str = "pg_stat/lakebase_upgraded_slots";
 
 /// The file with the slots that the new primary has to create.

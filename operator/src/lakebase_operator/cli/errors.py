@@ -10,8 +10,8 @@ from lakebase_operator.platform.local.interrupts import unwrapped
 from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.supervisor import AlreadyRunning
 from lakebase_operator.platform.programs import ProgramFailed
-from lakebase_operator.platform.scram_verifiers import NoPassword
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.scram_verifiers import NoPassword
+from lakebase_operator.user_messages import CommandFailed
 
 EXPECTED = (
     CommandFailed,

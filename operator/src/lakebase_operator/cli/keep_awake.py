@@ -3,11 +3,11 @@
 from collections.abc import Generator
 from contextlib import contextmanager
 
-from psycopg.conninfo import make_conninfo
-
-from lakebase_operator.cli.target import PrimaryShell, Target
-from lakebase_operator.cli.verbs.migrate.psql import Database, Session
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.cli.target import Target
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.psql import Database, Session
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 
 @contextmanager

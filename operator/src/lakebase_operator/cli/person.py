@@ -12,7 +12,7 @@ from rich.text import Text
 
 from lakebase_operator.cli.terminal_line import LINE
 from lakebase_operator.platform.point_in_time_parser import read_moment
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 ANSWER_SECONDS = 30.0
 """An operator that runs answers within a second. After this long without any answer, a command gives up."""

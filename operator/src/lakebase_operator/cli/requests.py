@@ -9,7 +9,7 @@ from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.terminal_line import LINE
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 LATE_SECONDS = 3.0
 """The operator may have read a request just before it was replaced. Its answer is awaited for this long."""

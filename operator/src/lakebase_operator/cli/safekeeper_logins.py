@@ -1,8 +1,7 @@
 """How a program beside the primary logs in to the safekeepers to read WAL: as a replica does, with the compute's certificate."""
 
-from psycopg.conninfo import make_conninfo
-
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.resources.site import Port, Role, Site
 
 

@@ -15,9 +15,10 @@ from lakebase_operator.api.stream import STANDBY_PHASE
 from lakebase_operator.cli.views.branches import over
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
-from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.orphans import Ask
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.connection import Ask
+from lakebase_operator.postgres.login import Login
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_operator.view_model import ENDED_PHASES
 
 
@@ -73,29 +74,6 @@ class PageServerShell:
     port: int
     """The read-write endpoint."""
     object_storage_url: str
-
-
-@dataclass(frozen=True)
-class PrimaryShell:
-    """How to run PostgreSQL's programs with the primary's network, and how they reach it as the superuser."""
-
-    prefix: Sequence[str]
-    """The words before the program's own; they pass on the input."""
-    environment: Mapping[str, str] | None
-    """None: that of this command."""
-    descriptors: Sequence[int]
-    """The program must inherit these."""
-    major: int
-    bin_dir: str
-    host: str
-    port: str
-    """libpq's parameters for the primary's socket."""
-    address: str
-    """The read-write endpoint, as `HOST:PORT`."""
-    safekeepers: Sequence[str] = ()
-    """The connection strings for reading WAL."""
-    scratch: str = ""
-    """A directory with room for two segments of WAL; empty: the usual one for temporary files."""
 
 
 @dataclass(frozen=True)

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.roles import Ensure
 from lakebase_operator.plan.roles_model import secret_of
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.client_tls import certificate_name
+from lakebase_operator.user_messages import CommandFailed
 
 
 @dataclass(frozen=True)

@@ -267,7 +267,7 @@ class StartKind(StrEnum):
 
 @dataclass(frozen=True)
 class FirstStart:
-    """What DeclareDatabase has to do before clients may connect to a branch or a restored state (`platform/first_start.py`)."""
+    """What DeclareDatabase has to do before clients may connect to a branch or a restored state (`declare/first_start.py`)."""
 
     kind: StartKind
     branch: str

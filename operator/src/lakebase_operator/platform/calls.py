@@ -3,8 +3,6 @@
 from collections.abc import Awaitable
 from typing import assert_never
 
-import psycopg
-
 from lakebase_operator.plan.branch.bootstrap import STATEMENT_FAILED
 from lakebase_operator.plan.branch_model import (
     BranchStep,
@@ -24,12 +22,12 @@ from lakebase_operator.plan.operations.restore.step_types import ReadRestores, S
 from lakebase_operator.plan.operations.standby.step_types import CommitLogEnd
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
-from lakebase_operator.platform.bootstrap_database import DeclarationFailed
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.init_sql import StatementFailed
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.proxies import set_route
-from lakebase_operator.platform.saved_restores import keep_restores
+from lakebase_operator.postgres.connection import DeclarationFailed
+from lakebase_operator.postgres.declare.init_sql import StatementFailed
+from lakebase_operator.postgres.declare.saved_restores import keep_restores
 
 Call = (
     CreateLog
@@ -118,9 +116,8 @@ async def outcome_of(work: Awaitable[Answer], *failures: type[Exception]) -> Out
         not_done = error.problem in (CallProblem.REFUSED, CallProblem.UNREACHABLE, CallProblem.TLS)
         return Outcome(Result.REFUSED if not_done else Result.UNKNOWN, word=error.problem.value, message=str(error))
     except DeclarationFailed as error:
-        # Connection and server errors are transient; only an error in the statement itself needs the user.
         cause = error.__cause__
-        is_mistake = isinstance(cause, StatementFailed) and not isinstance(cause.__cause__, psycopg.OperationalError)
+        is_mistake = isinstance(cause, StatementFailed) and cause.is_mistake
         word = STATEMENT_FAILED if is_mistake else ""
         return Outcome(Result.UNKNOWN, word=word, message=str(error))
     except (ProgramFailed, ValueError, OSError, *failures) as error:

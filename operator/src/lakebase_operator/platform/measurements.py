@@ -13,8 +13,8 @@ from http.client import HTTPConnection, HTTPException
 
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.summary.situation import Measured
+from lakebase_operator.user_messages import CommandFailed
 
 Read = Callable[[str, str], str]
 """Returns what a member's metrics port answers for a path. Raises: CommandFailed, CallFailed."""

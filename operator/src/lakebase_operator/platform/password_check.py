@@ -5,7 +5,7 @@ import socket
 import subprocess
 
 from lakebase_operator.naming import MANAGER
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 from lakebase_operator.proxy.startup_packet import PROBE
 
 _CONNECT_SECONDS = 5

@@ -1,34 +1,18 @@
-"""Detects whether the primary's collations have changed since its indexes were built.
-
-Another version of glibc or ICU may sort text differently, and then an index misses rows. PostgreSQL records the version for each
-database and collation, but only warns the sessions that use them.
-"""
+"""Detects whether the primary's collations have changed since its indexes were built."""
 
 import asyncio
-import json
 import time
 from collections.abc import Callable, Mapping
 
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.bootstrap_database import DATABASES, Ask, DeclarationFailed, ask
+from lakebase_operator.postgres.connection import DeclarationFailed, ask
+from lakebase_operator.postgres.inspect.collations import sorted_otherwise
 from lakebase_operator.tasks import Background
 
 # After a mismatch or a failed check, the check repeats at this interval, to follow the user's repairs.
 _RECHECK_SECONDS = 60.0
-
-_CHANGED = """
-SELECT (EXISTS (SELECT FROM pg_database WHERE datname = current_database()
-                AND datcollversion <> pg_database_collation_actual_version(oid))
-     OR EXISTS (SELECT FROM pg_collation AS used WHERE collversion <> pg_collation_actual_version(oid)
-                AND EXISTS (SELECT FROM pg_index WHERE used.oid = ANY (indcollation))))::text
-"""
-
-
-def sorted_otherwise(ask: Ask) -> tuple[str, ...]:
-    """Returns the databases with indexes that may miss rows."""
-    return tuple(name for name in json.loads(ask("postgres", DATABASES)) if ask(name, _CHANGED) == "true")
 
 
 class SortOrder(Background):

@@ -6,8 +6,8 @@ from contextlib import suppress
 
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.plan.operations.standby.step_types import LoginsReply
-from lakebase_operator.platform.declared_entries import ReadPassword
-from lakebase_operator.platform.scram_verifiers import NoPassword, stored_key
+from lakebase_operator.postgres.declare.declared_entries import ReadPassword
+from lakebase_operator.postgres.scram_verifiers import NoPassword, stored_key
 from lakebase_operator.resources.source_logins import AUTHORITY, CHECK_BYTES, declared_users, key_of
 
 

@@ -1,35 +1,15 @@
-"""Reads the statements that took the most time from a primary's `pg_stat_statements`, for the page in a browser."""
+"""Gives the page in a browser the statements that took the most time on a lakebase's primary."""
 
 import asyncio
 import json
-import re
 import threading
 from collections.abc import Callable
 
-import psycopg
-from psycopg import sql
-
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.bootstrap_database import session
-from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.user_messages import CommandFailed
-
-_DATABASES = """
-SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2
-ORDER BY pg_stat_get_db_xact_commit(oid) DESC LIMIT 20
-"""
-_SCHEMA = "SELECT nspname FROM pg_extension JOIN pg_namespace AS n ON n.oid = extnamespace WHERE extname = 'pg_stat_statements'"
-_IS_SUPERUSERS = "SELECT rolsuper FROM pg_class AS c JOIN pg_roles AS r ON r.oid = relowner WHERE c.oid = %s::regclass"
-_LIMITS = "SET statement_timeout = '5s'; SET lock_timeout = '500ms'; SET idle_in_transaction_session_timeout = '5s'"
-_TOP = sql.SQL("""
-SELECT datname, rolname, calls, total_exec_time, rows, left(query, 1000)
-FROM {} LEFT JOIN pg_database AS d ON d.oid = dbid LEFT JOIN pg_roles AS r ON r.oid = userid
-ORDER BY total_exec_time DESC LIMIT 20
-""")
-_COLUMNS = ("database", "role", "calls", "total_ms", "rows", "text")
-# PostgreSQL replaces the constants of queries by $1, but not those of `ALTER ROLE … PASSWORD` or `DO`. The page has no login.
-_FROM_FIRST_LITERAL = re.compile(r"('|\$(?!\d)).*", re.DOTALL)
+from lakebase_operator.postgres.connection import SessionError
+from lakebase_operator.postgres.inspect.top_statements import read_top_statements
+from lakebase_operator.user_messages import CommandFailed
 
 
 def statements_for_page(primary_of: Callable[[str], str]) -> Callable[[str], str]:
@@ -46,8 +26,8 @@ def statements_for_page(primary_of: Callable[[str], str]) -> Callable[[str], str
         try:
             # On the page's thread, and one at a time: the event loop and its threads carry out failovers.
             with turn:
-                found = _read(asyncio.run_coroutine_threadsafe(find(name), loop).result())
-        except (CommandFailed, CallFailed, psycopg.Error) as error:
+                found = read_top_statements(asyncio.run_coroutine_threadsafe(find(name), loop).result())
+        except (CommandFailed, CallFailed, SessionError) as error:
             return json.dumps({"statements": [], "remark": str(error).strip()})
         return json.dumps({"statements": found, "remark": ""})
 
@@ -61,33 +41,3 @@ def running_primary(status: ClusterStatus | None) -> str:
     if status is None or not status.primary:
         raise CommandFailed("There is no primary.")
     return status.primary
-
-
-def _read(where: str) -> list[dict[str, object]]:
-    with session(where, "postgres") as connection:
-        databases = [str(row[0]) for row in connection.execute(_DATABASES)]
-    # The view shows all databases, but exists only in those that have the extension.
-    for database in databases:
-        with session(where, database) as connection:
-            if connection.execute(_SCHEMA).fetchone():
-                return _read_view(connection)
-    raise CommandFailed("No database has the extension pg_stat_statements: declare it in spec.databases.")
-
-
-def _read_view(connection: Connection) -> list[dict[str, object]]:
-    connection.execute(_LIMITS)
-    with connection.transaction():
-        # Otherwise the schema's owner could swap it for one with a view of their own, which the superuser would then run.
-        connection.execute("LOCK pg_namespace IN SHARE MODE")
-        schema = connection.execute(_SCHEMA).fetchone()
-        if schema is None:
-            return []
-        view = sql.Identifier(str(schema[0]), "pg_stat_statements")
-        # A swap that began earlier has released its lock on pg_namespace, and ends before this lock is granted.
-        connection.execute(sql.SQL("LOCK {} IN ACCESS SHARE MODE").format(view))
-        if connection.execute(_IS_SUPERUSERS, [view.as_string(connection)]).fetchone() != (True,):
-            raise CommandFailed("The view pg_stat_statements does not belong to a superuser, so it is not read.")
-        rows = connection.execute(_TOP.format(view)).fetchall()
-    return [
-        dict(zip(_COLUMNS, (*row[:-1], _FROM_FIRST_LITERAL.sub("…", str(row[-1] or ""))), strict=True)) for row in rows
-    ]

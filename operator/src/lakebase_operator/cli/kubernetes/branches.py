@@ -19,9 +19,9 @@ from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import read_status
 from lakebase_operator.platform.kubernetes.ownership import is_controlled
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels, metadata
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
+from lakebase_operator.user_messages import CommandFailed
 
 
 class KubernetesBranches:

@@ -12,11 +12,11 @@ from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import owner_of
 from lakebase_operator.platform.kubernetes.pod_status import container_of, process_of
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.export_pod import DIRECTORY, export_pod, new_claim
 from lakebase_operator.resources.kubernetes.meta import Object, owner_key
 from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.site import Role
+from lakebase_operator.user_messages import CommandFailed
 
 _START_SECONDS = 300.0
 """How long the pod may take to get a node, attach the volume and pull the image."""

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired, run
 from typing import NoReturn
 
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 _REASON_CHARACTERS = 300
 

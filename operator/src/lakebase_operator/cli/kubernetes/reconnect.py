@@ -5,9 +5,9 @@ from lakebase_operator.api.pooler import RECONNECTED
 from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.target import only_lakebase
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.site import CONFIGURATION
 from lakebase_operator.resources.site import Role
+from lakebase_operator.user_messages import CommandFailed
 
 _SECONDS = 60.0
 _COMMAND = ("lakebase-operator", "door", "--config", f"{CONFIGURATION}/door.toml", "--reconnect")

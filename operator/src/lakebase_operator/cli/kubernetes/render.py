@@ -14,7 +14,6 @@ from lakebase_operator.plan.operations.backup.step_types import BackupJob, Proof
 from lakebase_operator.plan.operations.reshard.phases import even_ranges
 from lakebase_operator.plan.operations.standby.step_types import StreamLookJob
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
 from lakebase_operator.resources.kubernetes.import_pod import import_pod
 from lakebase_operator.resources.kubernetes.job_pod import job_pod
@@ -30,6 +29,7 @@ from lakebase_operator.resources.pooler_config import pooler, proxy
 from lakebase_operator.resources.preloads import preload_settings
 from lakebase_operator.resources.shard_map import shard_map
 from lakebase_operator.resources.site import Role
+from lakebase_operator.user_messages import CommandFailed
 
 ENGINE_IMAGE = "lakebase/engine:dev"
 """The Helm chart's default."""

@@ -18,11 +18,11 @@ from lakebase_operator.cli.kubernetes.target import KubernetesTarget, metrics_ca
 from lakebase_operator.cli.kubernetes.yaml_output import as_yaml
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, KINDS, LAKEBASE, Object
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
 from lakebase_operator.resources.postgres_metrics import without_postgres_log
 from lakebase_operator.resources.site import ENGINE_ROLES, Port, Role
+from lakebase_operator.user_messages import CommandFailed
 
 _OWNED = (
     *("Safekeeper", "PageServerShard", "Compute", "Pod", "PersistentVolumeClaim", "ConfigMap", "Service"),

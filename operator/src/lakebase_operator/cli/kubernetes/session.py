@@ -9,8 +9,8 @@ from typing import TypeVar
 from lakebase_operator.cli.person import Person
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.kubeconfig import NoApiServer, find_access
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.user_messages import CommandFailed
 
 Result = TypeVar("Result")
 

@@ -18,10 +18,10 @@ from lakebase_operator.platform.kubernetes.access import access_to
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.platform.measurements import WAIT_SECONDS, Measurements, measure
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.summary.overview import summarize
 from lakebase_operator.summary.situation import Situation
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_operator.view_model import from_status
 
 _TEXT_COLUMNS = 200

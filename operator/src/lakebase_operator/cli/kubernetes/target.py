@@ -24,13 +24,12 @@ from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.session import Session, connected
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.safekeeper_logins import safekeeper_logins
-from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living, no_standby
+from lakebase_operator.cli.target import ComputeDisk, PageServerShell, Target, living, no_standby
 from lakebase_operator.cli.users import OtherLogins, find_user
 from lakebase_operator.cli.views.backups import backup_text, backups_json
 from lakebase_operator.plan.branch.tenants import refusal_of
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.roles_model import is_tenancy
-from lakebase_operator.platform.bootstrap_database import shield
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import (
@@ -40,16 +39,18 @@ from lakebase_operator.platform.kubernetes.custom_resources import (
     read_status,
 )
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
-from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.orphans import Ask
-from lakebase_operator.platform.scram_verifiers import read_password
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.connection import Ask
+from lakebase_operator.postgres.login import Login
+from lakebase_operator.postgres.scram_verifiers import read_password
+from lakebase_operator.postgres.settings import shield
+from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.resources.backup import list_arguments
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
 from lakebase_operator.resources.kubernetes.site import CONFIGURATION, DATA, PORTS, POSTGRES_BIN, PodSite
 from lakebase_operator.resources.lakehouse import CONFIG_FILE
 from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Port, Role
+from lakebase_operator.user_messages import CommandFailed
 
 _METRICS_SECONDS = 15.0
 _WAKE_SECONDS = 40

@@ -25,7 +25,7 @@ from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.running import is_stopped
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.password_check import is_serving
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 _POLL_SECONDS = 0.03
 _BLOCK_BYTES = 512

@@ -6,7 +6,7 @@ from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.running import is_stopped
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 
 
 def dsn(directory: Directory, *, read_only: bool, pooler: bool, user: str | None, as_json: bool) -> None:

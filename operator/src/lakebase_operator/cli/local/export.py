@@ -11,8 +11,8 @@ from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.verbs.history import find_target, refuse_left_time
 from lakebase_operator.platform.local.certificates import OPERATOR
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.site import Port, Role
+from lakebase_operator.user_messages import CommandFailed
 
 
 def export(directory: Directory, *, to: Path, at: str | None) -> None:

@@ -12,7 +12,7 @@ from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pooler_port
 from lakebase_operator.platform.local.role_passwords import RolePasswords
-from lakebase_operator.platform.login import Login
+from lakebase_operator.postgres.login import Login
 
 
 def declared_login(directory: Directory, endpoint: str, *, pooler: bool, user: str | None) -> Login:

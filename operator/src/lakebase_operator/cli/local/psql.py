@@ -11,7 +11,7 @@ from lakebase_operator.cli.local.dsn import find_login
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.running import is_stopped
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 _POLL_SECONDS = 0.03
 

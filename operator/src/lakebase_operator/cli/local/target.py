@@ -25,7 +25,7 @@ from lakebase_operator.cli.local.faults import running
 from lakebase_operator.cli.local.up import declare
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.requests import wake_storage
-from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living, no_standby
+from lakebase_operator.cli.target import ComputeDisk, PageServerShell, Target, living, no_standby
 from lakebase_operator.cli.views.backups import backups_json
 from lakebase_operator.naming import lakehouse, page_server
 from lakebase_operator.plan.model import Request
@@ -39,12 +39,13 @@ from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.members import MARK
 from lakebase_operator.platform.local.supervisor import running_supervisor
-from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.orphans import Ask
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.connection import Ask
+from lakebase_operator.postgres.login import Login
+from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.proxy.sockets import pinned_directory
 from lakebase_operator.resources.backup import list_arguments
 from lakebase_operator.resources.site import Port
+from lakebase_operator.user_messages import CommandFailed
 
 _POLL_SECONDS = 0.03
 _METRICS_SECONDS = 10
@@ -133,9 +134,8 @@ class LocalTarget(Target):
 
     @contextmanager
     def superuser(self) -> Generator[Ask]:
-        from psycopg.conninfo import make_conninfo
-
-        from lakebase_operator.platform.bootstrap_database import DeclarationFailed, ask
+        from lakebase_operator.postgres.connection import DeclarationFailed, ask
+        from lakebase_operator.postgres.conninfo import make_conninfo
 
         try:
             with self.primary_socket() as (host, port):

@@ -9,7 +9,7 @@ from lakebase_operator.cli.requests import LATE_SECONDS, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.views.backups import backup_text, verification_text
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 
 def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, timeout: float) -> None:

@@ -18,7 +18,7 @@ from lakebase_operator.cli.verbs.history import find_target
 from lakebase_operator.cli.views.branch_list import ListedBranch, branch_table
 from lakebase_operator.cli.views.branches import origin_text, over
 from lakebase_operator.cli.views.progress import STARTING_STORAGE, Progress, cause, start_stage
-from lakebase_operator.platform.user_messages import CommandFailed, time_text
+from lakebase_operator.user_messages import CommandFailed, time_text
 from lakebase_operator.view_model import from_status
 
 EXPIRES_AFTER_MS = 7 * 86_400_000

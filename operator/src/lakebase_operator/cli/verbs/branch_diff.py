@@ -4,12 +4,11 @@ import difflib
 import re
 import subprocess
 
-from psycopg.conninfo import make_conninfo
-
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.branch import parent_of
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.user_messages import CommandFailed
 
 _DUMP_SECONDS = 600
 # A branch disables its subscriptions, so they would always differ, and they have passwords.

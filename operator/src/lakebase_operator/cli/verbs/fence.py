@@ -5,7 +5,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HANDED_OVER, sealed_text
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 FENCE_SECONDS = 60.0
 """How long a majority of the safekeepers may take to answer, or a replica to take over."""

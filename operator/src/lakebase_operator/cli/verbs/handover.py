@@ -9,7 +9,7 @@ from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, no_standby, only_lakebase
 from lakebase_operator.cli.verbs.backup import back_up
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 
 def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, timeout: float) -> None:

@@ -14,7 +14,7 @@ from lakebase_operator.platform.history.listing import Entry, Listing, TableEntr
 from lakebase_operator.platform.history.servers import Connect, Servers
 from lakebase_operator.platform.history.transaction_text import LARGE_ROWS
 from lakebase_operator.platform.history.xid_and_restore_point import before_transaction, restore_point
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 Found = TypeVar("Found")
 

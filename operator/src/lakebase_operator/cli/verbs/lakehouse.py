@@ -8,7 +8,7 @@ from pydantic import TypeAdapter
 from lakebase_operator.api.lakehouse import MirrorReport, TableReport, TableState, Verdict
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 Answer = TypeVar("Answer")
 

@@ -1,8 +1,8 @@
-"""`orphans`: runs the SQL of `platform/orphans.py` on the primary."""
+"""`orphans`: runs the SQL of `postgres/inspect/orphans.py` on the primary."""
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
-from lakebase_operator.platform.orphans import orphans, report
+from lakebase_operator.postgres.inspect.orphans import orphans, report
 
 
 def show_orphans(target: Target, person: Person, *, remove: bool, as_json: bool) -> None:

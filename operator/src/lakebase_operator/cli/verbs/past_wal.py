@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from typing import NamedTuple, Self
 
 from lakebase_operator.api.quantities import parse_lsn
-from lakebase_operator.cli.target import PrimaryShell
-from lakebase_operator.cli.verbs.migrate.psql import start_program
 from lakebase_operator.platform.history.servers import written
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import start_program
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 _XIDS = 1 << 32
 _PAGE_BYTES, _HEADER_BYTES, _LONG_HEADER_BYTES = 8192, 24, 40

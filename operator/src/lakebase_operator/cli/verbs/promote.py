@@ -11,8 +11,8 @@ from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.scram_verifiers import NoPassword
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.scram_verifiers import NoPassword
+from lakebase_operator.user_messages import CommandFailed
 
 _LIVE_MS_MAX = 30_000
 """A source whose stream was no further behind probably still runs."""

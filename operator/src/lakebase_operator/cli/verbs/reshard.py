@@ -5,7 +5,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.views.progress import cause
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 
 def reshard(target: Target, person: Person, *, count: int, timeout: float) -> None:

@@ -8,7 +8,7 @@ from lakebase_operator.cli.requests import follow, submit
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.views.progress import Progress
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 
 def restart(target: Target, person: Person, *, now: bool, timeout: float) -> None:

@@ -17,7 +17,7 @@ from lakebase_operator.cli.verbs.history import find_target
 from lakebase_operator.cli.views.progress import Progress, cause
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.point_in_time_parser import EXAMPLES
-from lakebase_operator.platform.user_messages import CommandFailed, size_text, time_text
+from lakebase_operator.user_messages import CommandFailed, size_text, time_text
 from lakebase_operator.view_model import STATE_CHARACTERS, restore_doing
 
 _ALSO_LOST = "Anything committed while this runs is lost too."

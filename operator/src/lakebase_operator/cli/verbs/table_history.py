@@ -10,8 +10,6 @@ from dataclasses import dataclass, field
 
 from lakebase_operator.api.point_in_time import Moment
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import PrimaryShell
-from lakebase_operator.cli.verbs.migrate.psql import literal
 from lakebase_operator.cli.verbs.past_wal import Commit, PastWal, Stretch, Unreadable
 from lakebase_operator.cli.verbs.undo.sessions import connect
 from lakebase_operator.platform.history.catalog import PG_DATABASE, Catalog, printable
@@ -19,7 +17,9 @@ from lakebase_operator.platform.history.listing import Listing, TableEntry, find
 from lakebase_operator.platform.history.servers import End, Servers, Unanswered, written
 from lakebase_operator.platform.history.table_files import Parts, changed_parts, read_parts
 from lakebase_operator.platform.history.undo_command import undo_command
-from lakebase_operator.platform.user_messages import CommandFailed, time_text
+from lakebase_operator.postgres.psql import literal
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed, time_text
 
 _KINDS = ("inserted", "updated", "deleted")
 

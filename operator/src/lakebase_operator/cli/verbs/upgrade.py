@@ -16,8 +16,8 @@ from lakebase_operator.cli.verbs.branch import EXPIRES_AFTER_MS, branch_manifest
 from lakebase_operator.cli.verbs.restore import carry_out, present_state, preview, restore
 from lakebase_operator.cli.verbs.upgrade_rebuilds import rebuilds
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.bootstrap_database import DATABASES, Ask
-from lakebase_operator.platform.user_messages import CommandFailed, size_text, time_text
+from lakebase_operator.postgres.connection import DATABASES, Ask
+from lakebase_operator.user_messages import CommandFailed, size_text, time_text
 
 _SLOT_LAG_BYTES_MAX = 64 << 20
 """A consumer that is further behind would hardly catch up while the primary stops."""

@@ -9,7 +9,7 @@
 
 import json
 
-from lakebase_operator.platform.bootstrap_database import DATABASES, Ask
+from lakebase_operator.postgres.connection import DATABASES, Ask
 
 _STATEMENTS = r"""
 WITH database AS (

@@ -5,7 +5,7 @@ import json
 from rich.text import Text
 
 from lakebase_operator.api.backup_status import LastBackup, LastVerification
-from lakebase_operator.platform.user_messages import size_text, time_text
+from lakebase_operator.user_messages import size_text, time_text
 from lakebase_operator.view_model import Moment
 
 _BUSY = "yellow"

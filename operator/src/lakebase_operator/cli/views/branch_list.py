@@ -9,7 +9,7 @@ from rich.text import Text
 
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.cli.target import DOWN, BranchUse
-from lakebase_operator.platform.user_messages import size_text, time_text
+from lakebase_operator.user_messages import size_text, time_text
 from lakebase_operator.view_model import BranchRow
 
 _ACTIVITIES = {

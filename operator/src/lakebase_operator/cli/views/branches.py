@@ -5,7 +5,7 @@ from rich.text import Text
 
 from lakebase_operator.api.branch_status import BranchState, Origin
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.platform.user_messages import size_text, time_text
+from lakebase_operator.user_messages import size_text, time_text
 from lakebase_operator.view_model import BranchRow, History, Kept, Moment, Restore, from_status
 
 _BUSY = "yellow"

@@ -19,9 +19,9 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.survival import FAULT_TOLERANT
 from lakebase_operator.cli.views.backups import backups
 from lakebase_operator.cli.views.branches import past
-from lakebase_operator.platform.user_messages import size_text
 from lakebase_operator.resources.site import Role
 from lakebase_operator.summary.overview import STARTS
+from lakebase_operator.user_messages import size_text
 from lakebase_operator.view_model import ASLEEP, Change, Member, Moment
 
 _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"

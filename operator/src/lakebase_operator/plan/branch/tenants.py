@@ -1,6 +1,6 @@
 """Decides which Databases a lakebase takes, and turns them into entries of `roles.py`. Knows no SQL and no password.
 
-Which resource a role or a database belongs to is recorded in PostgreSQL, not in the status (`platform/tenant_databases.py`).
+Which resource a role or a database belongs to is recorded in PostgreSQL, not in the status (`tenant_databases.py`).
 """
 
 from collections import Counter

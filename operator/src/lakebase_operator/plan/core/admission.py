@@ -61,7 +61,7 @@ class _Row:
 def _is_migrating(draft: Draft) -> bool:
     """Whether the primary has a migration of this state, or the way back after one. An earlier state's is broken already.
 
-    The database's entry in `spec.databases` is refused where it is applied (`platform/declared_databases.py`).
+    The database's entry in `spec.databases` is refused where it is applied (`postgres/declare/declared_databases.py`).
     """
     return any(it.began_in == draft.stored.identity for it in draft.observed.migrations.found or ())
 

@@ -22,7 +22,7 @@ from lakebase_operator.platform.history.servers import (
 )
 from lakebase_operator.platform.history.transaction_text import LARGE_ROWS, UNKNOWN, named_deeds, numbered_deeds
 from lakebase_operator.platform.history.undo_command import undo_command
-from lakebase_operator.platform.user_messages import time_text
+from lakebase_operator.user_messages import time_text
 
 ENTRIES = 50
 ENTRIES_MAX = 1000

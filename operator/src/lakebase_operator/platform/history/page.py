@@ -8,7 +8,7 @@ from dataclasses import asdict
 
 from lakebase_operator.platform.history.listing import Listing, list_history
 from lakebase_operator.platform.history.servers import Servers
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 _SECONDS = 30.0
 

@@ -13,7 +13,7 @@ from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import page_server
 from lakebase_operator.platform import CallFailed, CallRefused
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 Json = dict[str, object]
 Post = Callable[[str, list[Json]], Awaitable[list[Json]]]

@@ -17,7 +17,7 @@ from lakebase_operator.platform.history.servers import (
     written,
 )
 from lakebase_operator.platform.point_in_time_parser import TypedMoment
-from lakebase_operator.platform.user_messages import CommandFailed, time_text
+from lakebase_operator.user_messages import CommandFailed, time_text
 
 _XIDS = 1 << 32
 _INVALID_DATABASE = (1 << 32) - 2

@@ -8,8 +8,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from http import HTTPStatus
 
-from psycopg.conninfo import make_conninfo
-
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import DatabaseReply, StartKind
@@ -33,9 +31,7 @@ from lakebase_operator.plan.operations.sizes.step_types import SetRequests
 from lakebase_operator.plan.operations.standby.step_types import CompareLogins
 from lakebase_operator.plan.roles_model import DeclareRoles, SetClientCertificate
 from lakebase_operator.platform import CallRefused, StatusUnreadable, VersionConflict
-from lakebase_operator.platform.bootstrap_database import Declaration, admit, declare
 from lakebase_operator.platform.calls import call, outcome_of
-from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoints
 from lakebase_operator.platform.kubernetes.apply_members import MemberApplier
@@ -53,6 +49,9 @@ from lakebase_operator.platform.kubernetes.pod_status import members_of_branches
 from lakebase_operator.platform.kubernetes.resize import resize
 from lakebase_operator.platform.kubernetes.source_logins import compare_with_source
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.declare.bootstrap import Declaration, admit, declare
+from lakebase_operator.postgres.declare.declared_entries import declare_entries
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.network_policy import policies

@@ -17,8 +17,8 @@ from lakebase_operator.platform.kubernetes.watch_cache import (
     status_of,
     texts_of,
 )
-from lakebase_operator.platform.login import Login, draw_password
-from lakebase_operator.platform.scram_verifiers import NoPassword, read_password
+from lakebase_operator.postgres.login import Login, draw_password
+from lakebase_operator.postgres.scram_verifiers import NoPassword, read_password
 from lakebase_operator.resources.kubernetes.meta import DATABASE, KINDS, Object, new_object
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port

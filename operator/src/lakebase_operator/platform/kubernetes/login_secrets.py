@@ -11,9 +11,6 @@ import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 
-import psycopg
-from psycopg.conninfo import conninfo_to_dict
-
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.plan.model import NAME_TAKEN
@@ -22,7 +19,8 @@ from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.ownership import is_controlled, is_ours, name_taken
 from lakebase_operator.platform.kubernetes.watch_cache import metadata, texts_of
-from lakebase_operator.platform.login import Login, draw_password
+from lakebase_operator.postgres.conninfo import InvalidConninfo, conninfo_to_dict
+from lakebase_operator.postgres.login import Login, draw_password
 from lakebase_operator.resources.kubernetes.meta import Object, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.site import PORTS
@@ -49,7 +47,7 @@ class StoredLogin:
         """Whether PostgreSQL got this password before. It is not set again: a user may have changed it with `ALTER ROLE`."""
         try:
             return conninfo_to_dict(texts_of(self.secret).get("uri", "")).get("password") == self.login.password
-        except psycopg.ProgrammingError:
+        except InvalidConninfo:
             return False
 
     @property
@@ -170,7 +168,7 @@ def _hosts(key: str, text: str) -> list[str]:
     if key != "host":
         try:
             text = str(conninfo_to_dict(text).get("host", ""))
-        except psycopg.ProgrammingError:
+        except InvalidConninfo:
             # libpq does not read the URIs of other drivers: `jdbc:postgresql://`, `postgresql+asyncpg://`.
             authority = re.search(r"://([^/?]*)", text)
             text = authority[1].rpartition("@")[2] if authority else "?"

@@ -2,8 +2,6 @@
 
 from collections.abc import Callable
 
-from psycopg.conninfo import make_conninfo
-
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.plan.reports import CallProblem
@@ -21,6 +19,7 @@ from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.tenancy import Tenancy
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
+from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.resources.client_tls import hostnames_of
 from lakebase_operator.resources.kubernetes.endpoints import leading_to
 from lakebase_operator.resources.kubernetes.meta import Owner

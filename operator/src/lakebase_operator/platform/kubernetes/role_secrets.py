@@ -16,7 +16,7 @@ from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.roles_model import secret_of
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
-from lakebase_operator.platform.scram_verifiers import NoPassword, read_password
+from lakebase_operator.postgres.scram_verifiers import NoPassword, read_password
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.tasks import Background
 

@@ -32,7 +32,7 @@ from lakebase_operator.platform.kubernetes.database_objects import (
     without_lakebase,
 )
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, lakebase_of, metadata, status_of
-from lakebase_operator.platform.scram_verifiers import NoPassword
+from lakebase_operator.postgres.scram_verifiers import NoPassword
 from lakebase_operator.resources.kubernetes.meta import DATABASE, LAKEBASE, Object
 from lakebase_operator.tasks import Background, wait_until
 

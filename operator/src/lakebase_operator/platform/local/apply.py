@@ -34,10 +34,8 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.sizes.step_types import SetRequests
 from lakebase_operator.plan.operations.standby.step_types import CompareLogins
 from lakebase_operator.plan.roles_model import DeclareRoles, SetClientCertificate
-from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.calls import call, outcome_of
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.backup_store import member_variables
 from lakebase_operator.platform.local.directory import READ_WRITE, MemberNote
 from lakebase_operator.platform.local.engine import NotReady
@@ -50,6 +48,8 @@ from lakebase_operator.platform.local.source_logins import compare_with_source
 from lakebase_operator.platform.local.state_files import write_status
 from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
+from lakebase_operator.postgres.declare.bootstrap import Declaration, declare
+from lakebase_operator.postgres.declare.declared_entries import declare_entries
 from lakebase_operator.resources.client_tls import hostnames_of
 from lakebase_operator.resources.max_loss import MAX_LOSS_FILE
 from lakebase_operator.resources.member_manifest import Manifest

@@ -8,8 +8,8 @@ from pathlib import Path
 from lakebase_operator.api.database import DATABASES_MAX, Database
 from lakebase_operator.plan.roles_model import Tenant, label
 from lakebase_operator.platform.local.files import FileDamaged, read_json, write_durably
-from lakebase_operator.platform.login import Login, draw_password
-from lakebase_operator.platform.scram_verifiers import NoPassword, read_password
+from lakebase_operator.postgres.login import Login, draw_password
+from lakebase_operator.postgres.scram_verifiers import NoPassword, read_password
 
 _log = logging.getLogger("lakebase.operator")
 

@@ -33,12 +33,12 @@ from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.measurements import Measurements
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
 from lakebase_operator.platform.top_statements import running_primary, statements_for_page
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.proxy.tcp import naming
 from lakebase_operator.summary.situation import Situation
 from lakebase_operator.tasks import cancel
 from lakebase_operator.ui.loopback_listener import serve
 from lakebase_operator.ui.state_json import document
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_operator.view_model import Snapshot
 
 _log = logging.getLogger("lakebase.operator")

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from lakebase_operator.platform.local.files import FileDamaged, read_json, write_durably
-from lakebase_operator.platform.login import Login, draw_password
 from lakebase_operator.platform.password_check import refusal
+from lakebase_operator.postgres.login import Login, draw_password
 
 if TYPE_CHECKING:
     from lakebase_operator.api.cluster import ClusterSpec

@@ -11,8 +11,8 @@ from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.roles_model import label, secret_of
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import write_durably
-from lakebase_operator.platform.login import draw_password
-from lakebase_operator.platform.scram_verifiers import PASSWORD_BYTES_MAX, NoPassword, read_password
+from lakebase_operator.postgres.login import draw_password
+from lakebase_operator.postgres.scram_verifiers import PASSWORD_BYTES_MAX, NoPassword, read_password
 
 _SLIP_EDITS_MAX = 2
 """A wrong character, or two swapped ones, are one removal and one insertion."""

@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from functools import cached_property
 from pathlib import Path
 
-from psycopg.conninfo import make_conninfo
-
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
@@ -24,6 +22,7 @@ from lakebase_operator.platform.local.lakehouse import lake_directory
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.state_files import read_manifest
+from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.proxy.sockets import libpq_host
 from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Place, Port, Role

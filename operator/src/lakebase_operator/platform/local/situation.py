@@ -7,9 +7,9 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Observed
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.measurements import measure, read_port
-from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.site import Port
 from lakebase_operator.summary.situation import Access, Measured, Situation
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_operator.view_model import from_observed
 
 

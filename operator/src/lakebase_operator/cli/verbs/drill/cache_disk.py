@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from statistics import median
 
 from lakebase_operator.cli.target import ComputeDisk
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 SLOW_MS = 0.3
 """A network volume with the usual 3,000 IOPS needs 0.33 ms for a page at best. Local NVMe is specified well below that."""

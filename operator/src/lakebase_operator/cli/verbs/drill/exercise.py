@@ -22,7 +22,7 @@ from lakebase_operator.cli.verbs.drill.load import CLIENTS, ROLE, Load
 from lakebase_operator.cli.verbs.drill.report import Fault, Report, picture
 from lakebase_operator.cli.views.progress import Progress
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 from lakebase_operator.view_model import finished
 
 _NAME = re.compile("drill-[0-9a-f]{6}")

@@ -10,7 +10,7 @@ from statistics import fmean
 from pydantic import BaseModel
 
 from lakebase_operator.cli.target import Target
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 FLUSHES = "lakebase_safekeeper_flush_seconds"
 COMMITS = "lakebase_compute_commit_wait_seconds"

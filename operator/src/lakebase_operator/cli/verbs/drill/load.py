@@ -13,12 +13,11 @@ from itertools import pairwise
 from subprocess import PIPE, STDOUT, Popen
 from threading import Thread
 
-from psycopg.conninfo import make_conninfo
-
 from lakebase_operator.cli.target import Target
-from lakebase_operator.platform.login import draw_password
-from lakebase_operator.platform.scram_verifiers import new_verifier
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.login import draw_password
+from lakebase_operator.postgres.scram_verifiers import new_verifier
+from lakebase_operator.user_messages import CommandFailed
 
 CLIENTS = 4
 ROLE = "lakebase_drill"

@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from lakebase_operator.cli.verbs.migrate import dumps, record, roles
-from lakebase_operator.cli.verbs.migrate.psql import Session, identifier, literal, shown
 from lakebase_operator.cli.verbs.migrate.record import SCHEMA, AccessBaseline, digest
 from lakebase_operator.cli.verbs.migrate.sides import Sides
+from lakebase_operator.postgres.psql import Session, identifier, literal, shown
 
 _NAME = r'(?:"[^"]*")+'
 _ATTRIBUTES = re.compile(rf"ALTER ROLE (?P<role>{_NAME}) WITH (?P<attributes>.*)", re.DOTALL)

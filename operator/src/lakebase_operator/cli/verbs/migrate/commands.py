@@ -4,20 +4,18 @@ import os
 from collections.abc import Generator
 from contextlib import contextmanager
 
-from psycopg import ProgrammingError
-from psycopg.conninfo import conninfo_to_dict, make_conninfo
-
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.verbs.migrate import access, cutover, first_copy, leftovers, postponed, record, roles, stream
 from lakebase_operator.cli.verbs.migrate.cutover import Options, Way
 from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy, read_health, undo_advice
 from lakebase_operator.cli.verbs.migrate.obstacles import Findings, examine
-from lakebase_operator.cli.verbs.migrate.psql import Database, identifier, shown
 from lakebase_operator.cli.verbs.migrate.record import Baseline, Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides, connected, own_database
 from lakebase_operator.cli.verbs.migrate.tables import read_tables
-from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
+from lakebase_operator.postgres.conninfo import InvalidConninfo, conninfo_to_dict, make_conninfo
+from lakebase_operator.postgres.psql import Database, identifier, shown
+from lakebase_operator.user_messages import CommandFailed, names_text, size_text
 
 _BEFORE_THE_MOVE = (Step.PREPARING, Step.COPYING, Step.FOLLOWING)
 _GOING_BACK = (Step.COMPARED_BACK, Step.MOVED_BACK, Step.OPEN_BACK)
@@ -222,7 +220,7 @@ def read_source(address: str, password: str, database: str | None) -> tuple[Data
     example = "write it as postgresql://USER@HOST:5432/DATABASE"
     try:
         parts = {key: str(value) for key, value in conninfo_to_dict(address.strip()).items()}
-    except ProgrammingError:
+    except InvalidConninfo:
         raise CommandFailed(
             f"--from is not a valid connection string: {example}, with special characters percent-encoded (%40 for @)"
         ) from None

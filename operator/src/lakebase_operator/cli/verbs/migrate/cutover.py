@@ -5,19 +5,18 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from psycopg.conninfo import make_conninfo
-
 from lakebase_operator.addresses import split_address
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.migrate import access, leftovers, record, redefined, roles, schema, stream
 from lakebase_operator.cli.verbs.migrate.health import access_problem, schema_problem
 from lakebase_operator.cli.verbs.migrate.pause import Holder, lasting_sessions
-from lakebase_operator.cli.verbs.migrate.psql import Overdue, Session, identifier, literal, shown
 from lakebase_operator.cli.verbs.migrate.record import SCHEMA, AccessBaseline, Baseline, Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, may_write, read_tables
-from lakebase_operator.platform.login import draw_password
-from lakebase_operator.platform.user_messages import CommandFailed, names_text
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.login import draw_password
+from lakebase_operator.postgres.psql import Overdue, Session, identifier, literal, shown
+from lakebase_operator.user_messages import CommandFailed, names_text
 
 _CATCH_UP_SECONDS = 600
 """How long the destination may take to catch up before the pause."""

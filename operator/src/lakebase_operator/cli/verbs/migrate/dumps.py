@@ -5,11 +5,10 @@ import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from psycopg.conninfo import conninfo_to_dict, make_conninfo
-
-from lakebase_operator.cli.target import PrimaryShell
-from lakebase_operator.cli.verbs.migrate.psql import WITH_PASSWORD, Database, connection_string, failure, start_program
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.conninfo import conninfo_to_dict, make_conninfo
+from lakebase_operator.postgres.psql import WITH_PASSWORD, Database, connection_string, failure, start_program
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 Admission = Callable[[Callable[[], bool]], AbstractContextManager[None]]
 """Lets a program into a closed database. Its argument tells whether the program has ended."""

@@ -2,19 +2,18 @@
 
 import uuid
 
-from psycopg.conninfo import conninfo_to_dict
-
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.migrate import access, leftovers, postponed, record, redefined, roles, stream
 from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy
 from lakebase_operator.cli.verbs.migrate.obstacles import CONTENTS, Findings
-from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Session, identifier, literal
 from lakebase_operator.cli.verbs.migrate.record import Baseline, Migration, Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides, connected
 from lakebase_operator.cli.verbs.migrate.tables import read_tables
-from lakebase_operator.platform.bootstrap_database import OWN_SCHEMA
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.conninfo import conninfo_to_dict
+from lakebase_operator.postgres.declare.bootstrap import OWN_SCHEMA
+from lakebase_operator.postgres.psql import SETTINGS, Database, Session, identifier, literal
+from lakebase_operator.user_messages import CommandFailed
 
 _REPORT_SECONDS = 5
 _FAILING_REPORTS_MAX = 4

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from lakebase_operator.cli.verbs.migrate import access, redefined, schema, stream
-from lakebase_operator.cli.verbs.migrate.psql import shown
 from lakebase_operator.cli.verbs.migrate.record import Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides
-from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
+from lakebase_operator.postgres.psql import shown
+from lakebase_operator.user_messages import CommandFailed, names_text, size_text
 
 _AGAIN = "run `migrate abort`, and start again"
 _INTERRUPTED = {

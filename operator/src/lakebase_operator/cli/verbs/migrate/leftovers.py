@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Literal
 
 from lakebase_operator.cli.verbs.migrate.postponed import UNVALIDATED, Removable
-from lakebase_operator.cli.verbs.migrate.psql import Session, literal, shown
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, not_of_extension
-from lakebase_operator.platform.user_messages import CommandFailed, names_text
+from lakebase_operator.postgres.psql import Session, literal, shown
+from lakebase_operator.user_messages import CommandFailed, names_text
 
 Comparison = Literal["sample", "all", "none"]
 

@@ -4,17 +4,16 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from psycopg.conninfo import make_conninfo
-
-from lakebase_operator.cli.target import PrimaryShell
 from lakebase_operator.cli.verbs.migrate import postponed, roles, stream
 from lakebase_operator.cli.verbs.migrate.dumps import dump_roles, dump_schema
 from lakebase_operator.cli.verbs.migrate.leftovers import LARGE_OBJECTS_MAX, SEQUENCES
 from lakebase_operator.cli.verbs.migrate.pause import lasting_sessions
-from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Pooled, Session, literal, shown
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, not_of_extension, read_tables
-from lakebase_operator.platform.bootstrap_database import md5_advice
-from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.declare.bootstrap import md5_advice
+from lakebase_operator.postgres.psql import SETTINGS, Database, Pooled, Session, literal, shown
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed, names_text, size_text
 
 OLDEST_MAJOR = 13
 _SLOTS = 3

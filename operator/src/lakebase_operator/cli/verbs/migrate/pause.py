@@ -9,11 +9,11 @@ import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
-from lakebase_operator.cli.target import PrimaryShell
 from lakebase_operator.cli.verbs.migrate.dumps import DUMP_APPLICATION
-from lakebase_operator.cli.verbs.migrate.psql import APPLICATION, Database, Session, identifier, literal, shown
 from lakebase_operator.cli.verbs.migrate.roles import READ_ONLY
-from lakebase_operator.platform.user_messages import CommandFailed, names_text
+from lakebase_operator.postgres.psql import APPLICATION, Database, Session, identifier, literal, shown
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed, names_text
 
 _POLL_SECONDS = 0.01
 _END_SECONDS = 10

@@ -6,9 +6,9 @@ its primary key. So the copy of such a table deletes that row itself, by a trigg
 
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate.psql import Session, literal
 from lakebase_operator.cli.verbs.migrate.record import SCHEMA
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, not_of_extension, read_tables
+from lakebase_operator.postgres.psql import Session, literal
 
 _TABLE = f"{SCHEMA}.postponed"
 _TRIGGER = "lakebase_migration_copied"

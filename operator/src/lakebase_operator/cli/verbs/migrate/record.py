@@ -6,8 +6,8 @@ from enum import StrEnum
 
 from pydantic import BaseModel, Field
 
-from lakebase_operator.cli.verbs.migrate.psql import Database, Session, literal
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Database, Session, literal
+from lakebase_operator.user_messages import CommandFailed
 
 SCHEMA = "lakebase_migration"
 _TABLE = f"{SCHEMA}.migrations"

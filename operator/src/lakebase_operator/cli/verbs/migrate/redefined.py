@@ -10,9 +10,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from lakebase_operator.cli.verbs.migrate import leftovers
-from lakebase_operator.cli.verbs.migrate.psql import Session, literal
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Session, literal
+from lakebase_operator.user_messages import CommandFailed
 
 _LOCK_SECONDS = 2
 """How long the table's writers may queue behind the lock. If it is not granted by then, the table is left to the pause."""

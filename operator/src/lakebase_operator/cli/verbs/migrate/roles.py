@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate.psql import Session, identifier, literal
+from lakebase_operator.postgres.psql import Session, identifier, literal
 
 READ_ONLY = "default_transaction_read_only"
 _THIS_DATABASE = "(SELECT oid FROM pg_database WHERE datname = current_database())"

@@ -8,9 +8,9 @@ import re
 from collections.abc import Mapping
 
 from lakebase_operator.cli.verbs.migrate import dumps, record, roles
-from lakebase_operator.cli.verbs.migrate.psql import Session, identifier, shown
 from lakebase_operator.cli.verbs.migrate.record import digest
 from lakebase_operator.cli.verbs.migrate.sides import Sides
+from lakebase_operator.postgres.psql import Session, identifier, shown
 
 _MAINTAIN_MAJOR = 17
 _TABLE_RIGHTS = "SELECT,INSERT,REFERENCES,DELETE,TRIGGER,TRUNCATE,UPDATE"

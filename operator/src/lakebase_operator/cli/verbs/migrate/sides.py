@@ -4,15 +4,15 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from functools import cached_property
 
-from psycopg.conninfo import make_conninfo
-
-from lakebase_operator.cli.target import PrimaryShell, Target
+from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.migrate import dumps, record
 from lakebase_operator.cli.verbs.migrate.pause import Holder
-from lakebase_operator.cli.verbs.migrate.psql import Database, Session
 from lakebase_operator.cli.verbs.migrate.record import Migration, Step
-from lakebase_operator.platform.bootstrap_database import shield
-from lakebase_operator.platform.user_messages import CommandFailed, names_text
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.psql import Database, Session
+from lakebase_operator.postgres.settings import shield
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed, names_text
 
 _SOURCE_IS_OPEN = (Step.PREPARING, Step.COPYING, Step.FOLLOWING, Step.OPEN_BACK)
 

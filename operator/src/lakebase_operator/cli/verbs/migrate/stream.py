@@ -8,9 +8,9 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate.psql import Session, literal
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, may_write
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Session, literal
+from lakebase_operator.user_messages import CommandFailed
 
 _POLL_SECONDS = 0.02
 _STALLED_SECONDS = 15

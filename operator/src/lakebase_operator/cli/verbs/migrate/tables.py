@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate.psql import Session, literal
+from lakebase_operator.postgres.psql import Session, literal
 
 USER_SCHEMAS = """(SELECT oid FROM pg_namespace
   WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'lakebase', 'lakebase_migration'))"""

@@ -12,13 +12,13 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from lakebase_operator.cli.target import PrimaryShell
-from lakebase_operator.cli.verbs.migrate.psql import Session
 from lakebase_operator.cli.verbs.undo.logins import readers_session, reserve_branch
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, copy_rows, readable
 from lakebase_operator.cli.verbs.undo.tables import Table, oid_array, read_tables
 from lakebase_operator.cli.verbs.undo.written import FindBlocks
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Session
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 _FEW_BLOCKS = 1024
 """So many blocks are read sooner than a segment of WAL."""

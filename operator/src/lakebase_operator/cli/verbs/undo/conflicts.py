@@ -6,11 +6,11 @@ checks foreign keys and deferrable constraints by triggers, too. So they are che
 
 from collections.abc import Iterator, Sequence
 
-from lakebase_operator.cli.verbs.migrate.psql import Session, literal
 from lakebase_operator.cli.verbs.undo.sessions import readable
 from lakebase_operator.cli.verbs.undo.steps import Steps, equal
 from lakebase_operator.cli.verbs.undo.tables import ForeignKey, text_of
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Session, literal
+from lakebase_operator.user_messages import CommandFailed
 
 _ROUNDS_MAX = 100
 """A step that is left out can stand in the way of others. After this many rounds of that, the command refuses."""

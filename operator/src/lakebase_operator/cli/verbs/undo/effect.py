@@ -5,7 +5,7 @@ from typing import Self
 
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.programs import ProgramFailed
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 
 @dataclass

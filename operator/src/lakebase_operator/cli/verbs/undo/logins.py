@@ -9,15 +9,14 @@ import secrets
 from collections.abc import Collection, Generator, Sequence
 from contextlib import contextmanager
 
-from psycopg.conninfo import make_conninfo
-
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import PrimaryShell
-from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Session, identifier, literal
 from lakebase_operator.cli.verbs.undo.sessions import OWN_SETTINGS, readable
 from lakebase_operator.cli.verbs.undo.tables import oid_array
-from lakebase_operator.platform.scram_verifiers import new_verifier
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.psql import SETTINGS, Database, Session, identifier, literal
+from lakebase_operator.postgres.scram_verifiers import new_verifier
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 _PREFIX = "lakebase_undo_"
 _READING = "SET client_encoding = 'UTF8'; SET standard_conforming_strings = on; SET search_path = pg_catalog, pg_temp;"

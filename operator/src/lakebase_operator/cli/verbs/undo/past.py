@@ -12,7 +12,7 @@ from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.branch import await_ready, branch_manifest
 from lakebase_operator.cli.verbs.history import find_target
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.user_messages import CommandFailed
 
 READ_ONLY = "-c default_transaction_read_only=on"
 """For PGOPTIONS."""

@@ -7,10 +7,10 @@ transaction took the table back, and the other steps are those that it left for 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate.psql import Session, literal
 from lakebase_operator.cli.verbs.undo.sessions import copy_rows, open_schema, readable, revoke_defaults
 from lakebase_operator.cli.verbs.undo.steps import Steps
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Session, literal
+from lakebase_operator.user_messages import CommandFailed
 
 _MARK = "Made by lakebase revert."
 _CONFLICTS = "table_name text, reason text, before text, after text, owner name"

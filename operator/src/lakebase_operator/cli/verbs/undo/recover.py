@@ -14,15 +14,7 @@ from dataclasses import dataclass
 from typing import IO
 
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import PrimaryShell, Target
-from lakebase_operator.cli.verbs.migrate.psql import (
-    Database,
-    Session,
-    connection_string,
-    failure,
-    identifier,
-    literal,
-)
+from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.undo.effect import Effect
 from lakebase_operator.cli.verbs.undo.logins import as_owner, owners_session, read_owners, reserve_branch
 from lakebase_operator.cli.verbs.undo.past import past_branches, typed_moment
@@ -37,7 +29,9 @@ from lakebase_operator.cli.verbs.undo.sessions import (
     superuser_at,
 )
 from lakebase_operator.cli.verbs.undo.tables import Table, linked_tables, oid_array, read_foreign_keys, read_tables
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Database, Session, connection_string, failure, identifier, literal
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 _UNCHANGED = "No existing data was changed."
 _NAME_BYTES = 63

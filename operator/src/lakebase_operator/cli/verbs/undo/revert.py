@@ -6,9 +6,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import PrimaryShell, Target
+from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.history import search
-from lakebase_operator.cli.verbs.migrate.psql import Session, literal
 from lakebase_operator.cli.verbs.undo import conflicts
 from lakebase_operator.cli.verbs.undo.changes import Changes, find_changes
 from lakebase_operator.cli.verbs.undo.effect import Effect
@@ -31,7 +30,9 @@ from lakebase_operator.cli.verbs.undo.written import FindBlocks, written_blocks
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, End, written
 from lakebase_operator.platform.history.xid_and_restore_point import find_commit
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Session, literal
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 _WORK_MEM = "32MB"
 """With the default of 4MB, a million rows are joined in hundreds of batches."""

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterable
 
-from psycopg.conninfo import make_conninfo
-
-from lakebase_operator.cli.target import PrimaryShell, Target
-from lakebase_operator.cli.verbs.migrate.psql import Database, Session, shown
+from lakebase_operator.cli.target import Target
 from lakebase_operator.platform.history.catalog import printable
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.psql import Database, Session, shown
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 PAST = "the temporary branch"
 OWN_SETTINGS = "SET application_name = 'lakebase undo'; SET array_nulls = on"

@@ -9,12 +9,12 @@ Read next: `conflicts.py`.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate.psql import Session
 from lakebase_operator.cli.verbs.undo.changes import Changes
 from lakebase_operator.cli.verbs.undo.logins import as_owner
 from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
 from lakebase_operator.cli.verbs.undo.tables import Equality, Table, Unique, text_of
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.psql import Session
+from lakebase_operator.user_messages import CommandFailed
 
 
 @dataclass(frozen=True)

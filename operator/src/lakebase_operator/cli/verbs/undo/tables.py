@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate.psql import Session
+from lakebase_operator.postgres.psql import Session
 
 
 @dataclass(frozen=True)

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from itertools import chain
 
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import PrimaryShell
 from lakebase_operator.cli.verbs.past_wal import PastWal, Unreadable
 from lakebase_operator.platform.history.servers import End
+from lakebase_operator.postgres.shell import PrimaryShell
 
 Blocks = dict[int, set[int] | None]
 """The block numbers of each file that was written; None if its rows may be in other blocks, too."""

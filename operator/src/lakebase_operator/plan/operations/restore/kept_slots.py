@@ -2,7 +2,7 @@
 
 A consumer finds its slot by name, and PostgreSQL starts at whatever position the consumer names. With a position from another
 state it would skip changes without an error. So a slot comes back only if it is known that no state has served one of its name
-since. The undo drops all others before clients come (`platform/first_start.py`).
+since. The undo drops all others before clients come (`postgres/declare/first_start.py`).
 """
 
 from lakebase_operator.api.branch_status import KeptState

@@ -7,10 +7,10 @@ import psycopg
 from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredExtension, Ensure
-from lakebase_operator.platform.declared_roles import error_text, refuse_if_administered
-from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.migration_poll import is_migrated
-from lakebase_operator.platform.tenant_databases import refuse_if_tenant
+from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.declare.declared_roles import error_text, refuse_if_administered
+from lakebase_operator.postgres.declare.tenant_databases import refuse_if_tenant
+from lakebase_operator.postgres.inspect.migrations import is_migrated
 
 _DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
 _IS_TEMPLATE = "SELECT 1 FROM pg_database WHERE datname = %s AND datistemplate"

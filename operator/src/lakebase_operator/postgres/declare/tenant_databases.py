@@ -10,8 +10,8 @@ import psycopg
 from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.plan.roles_model import LIMIT_REACHED, NAME_TAKEN, Tenant, TenantLogins
-from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.scram_verifiers import set_password
+from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.scram_verifiers import set_password
 
 _log = logging.getLogger("lakebase.operator")
 

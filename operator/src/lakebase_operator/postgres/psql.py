@@ -1,7 +1,7 @@
-"""Sessions with the lakebase and with the source, each a psql that runs beside the primary.
+"""The sessions of commands, each a psql that runs beside the primary, and the quoting of names and texts for them.
 
-So the source has to be reachable only from the primary, as the subscription needs anyway. A password reaches psql through its
-input, and is in no command line.
+So a migration's source has to be reachable only from the primary, as its subscription needs anyway.
+A password reaches psql through its input, and is in no command line.
 """
 
 import json
@@ -20,8 +20,8 @@ from typing import Self, TypeVar
 from psycopg.conninfo import make_conninfo
 from pydantic import TypeAdapter
 
-from lakebase_operator.cli.target import PrimaryShell
-from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.user_messages import CommandFailed
 
 Row = TypeVar("Row")
 

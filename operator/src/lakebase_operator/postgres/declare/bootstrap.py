@@ -2,87 +2,32 @@
 
 The operator's own statements are idempotent; the user's (`postInitSQL`) run once. User-chosen names are quoted by the driver, and
 passwords reach the server only as SCRAM verifiers.
-
-The operator passes its settings as connection options. These override settings meant for clients, whether from the manifest,
-`ALTER SYSTEM`, `ALTER ROLE` or `ALTER DATABASE`.
 """
 
 import logging
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 import psycopg
 from psycopg import sql
-from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.plan.branch_model import DatabaseReply, FirstStart, StartKind
-from lakebase_operator.platform import first_start, prepared_transactions
-from lakebase_operator.platform.init_sql import (
+from lakebase_operator.postgres.connection import Connection, DeclarationFailed, session
+from lakebase_operator.postgres.declare import first_start, prepared_transactions
+from lakebase_operator.postgres.declare.init_sql import (
     ON_CREATE_FIELD,
     POST_INIT_FIELD,
-    Connection,
     StatementFailed,
     carry_out,
     have_run,
 )
-from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.scram_verifiers import has_other_password
-from lakebase_operator.platform.user_messages import names_text
+from lakebase_operator.postgres.login import Login
+from lakebase_operator.postgres.scram_verifiers import has_other_password
+from lakebase_operator.postgres.settings import OPERATOR_SETTINGS, USER_SQL_SETTINGS
+from lakebase_operator.user_messages import names_text
 
 _log = logging.getLogger("lakebase.operator")
-
-_CONNECT_SECONDS = 5
-# Overrides every client setting that could make a statement fail, lose its commit or change its meaning.
-_OVERRIDES: Mapping[str, str] = {
-    "default_transaction_read_only": "off",
-    "default_transaction_deferrable": "off",
-    # At `serializable`, concurrent transactions could make a statement fail.
-    "default_transaction_isolation": "read committed",
-    "statement_timeout": "0",
-    "transaction_timeout": "0",
-    "idle_session_timeout": "0",
-    "idle_in_transaction_session_timeout": "0",
-    # The bootstrap is reported as complete once the commit returns, so the commit must be durable.
-    "synchronous_commit": "on",
-    "role": "none",
-    "row_security": "on",
-    "session_replication_role": "origin",
-    "standard_conforming_strings": "on",
-    "exit_on_error": "off",
-    # Keep failed statements out of the log: they may contain passwords or verifiers.
-    "log_min_error_statement": "panic",
-    # Preload no libraries for the session: a missing library would make the connection fail.
-    "session_preload_libraries": "",
-    "local_preload_libraries": "",
-    # Aborts a running statement once the operator that sent it has disconnected.
-    "client_connection_check_interval": "5s",
-}
-# For the operator's own statements: they use no user objects, and wait for locks only for a bounded time.
-_OPERATOR_SETTINGS: Mapping[str, str] = {
-    **_OVERRIDES,
-    "search_path": "pg_catalog, pg_temp",
-    "statement_timeout": "60s",
-    "lock_timeout": "30s",
-    "event_triggers": "off",
-    "check_function_bodies": "on",
-    "log_statement": "none",
-    "log_min_duration_statement": "-1",
-    "log_min_duration_sample": "-1",
-    "log_transaction_sample_rate": "0",
-    "pg_stat_statements.track": "none",
-}
-# For `postInitSQL`: settings that affect the statements' meaning, such as the time zone, stay as the user set them.
-_USER_SQL_SETTINGS: Mapping[str, str] = {**_OVERRIDES, "search_path": '"$user", public'}
-
-Ask = Callable[[str, str], str]
-"""Takes a database name and statements, runs them in an operator session, and returns the last statement's single value."""
-
-DATABASES = """
-SELECT coalesce(json_agg(datname ORDER BY datname), '[]')::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2
-"""
-"""Query for the names of all databases that accept connections, as JSON."""
 
 _MD5_USERS = """
 SELECT rolname FROM pg_authid
@@ -114,10 +59,6 @@ COMMENT ON FUNCTION lakebase.wait_lsn(pg_lsn, interval) IS
 GRANT USAGE ON SCHEMA lakebase TO PUBLIC;
 GRANT EXECUTE ON FUNCTION lakebase.wait_lsn(pg_lsn, interval) TO PUBLIC;
 """
-
-
-class DeclarationFailed(Exception):
-    """A connection or statement failed; the text is PostgreSQL's message."""
 
 
 @dataclass(frozen=True)
@@ -181,7 +122,7 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
                 _prepare(connect, connection, start)
             has_run = start is not None and start.kind is StartKind.BRANCH and have_run(connection)
         if declaration.post_init_sql:
-            with connect(database, _USER_SQL_SETTINGS) as connection:
+            with connect(database, USER_SQL_SETTINGS) as connection:
                 carry_out(connection, declaration.post_init_sql)
         if start is None:
             with connect("postgres") as connection:
@@ -210,55 +151,14 @@ def admit(where: str, database: str, role: str) -> None:
         raise DeclarationFailed(str(error).strip()) from error
 
 
-def ask(where: str, database: str, statements: str) -> str:
-    """Carries out statements, all in one transaction, and returns the last one's only value; blocks.
-
-    where: libpq's connection string of a superuser, without the database.
-
-    Raises: DeclarationFailed.
-    """
-    try:
-        with session(where, database) as connection:
-            cursor = connection.execute(statements.encode())
-            while cursor.nextset():
-                pass
-            row = cursor.fetchone()
-    except psycopg.Error as error:
-        raise DeclarationFailed(error.diag.message_primary or str(error).strip()) from error
-    return str(row[0]) if row is not None else ""
-
-
 def md5_advice(users: Sequence[str]) -> str:
     """Returns the way out for users whose passwords are MD5 hashes; empty if there is none."""
     cure = 'set their passwords again, or add "host all USER all md5" to spec.postgres.hba'
     return f"users with MD5 passwords cannot log in ({names_text(users)}): {cure}" if users else ""
 
 
-def shield() -> str:
-    """Returns the settings of the operator's own sessions, in the format of `PGOPTIONS`."""
-    return _options(_OPERATOR_SETTINGS)
-
-
-def session(where: str, database: str, settings: Mapping[str, str] = _OPERATOR_SETTINGS) -> Connection:
-    """Opens a session of the operator, without a transaction. Raises: psycopg.Error."""
-    # A server that lost power never closes the connection. Keepalives detect that within 15 s, in time to try the next primary.
-    with_keepalives = make_conninfo(
-        where, keepalives_idle=5, keepalives_interval=3, keepalives_count=3, tcp_user_timeout=15_000
-    )
-    return psycopg.connect(
-        with_keepalives,
-        dbname=database,
-        connect_timeout=_CONNECT_SECONDS,
-        options=_options(settings),
-        # Statements are sent in UTF-8, whatever `ALTER ROLE … SET client_encoding` says.
-        client_encoding="UTF8",
-        application_name="lakebase-operator",
-        autocommit=True,
-    )
-
-
 def _connect_to(
-    system_id: str, where: str, database: str, settings: Mapping[str, str] = _OPERATOR_SETTINGS
+    system_id: str, where: str, database: str, settings: Mapping[str, str] = OPERATOR_SETTINGS
 ) -> Connection:
     """Connects, and checks that the server is the expected one.
 
@@ -277,15 +177,6 @@ def _connect_to(
         connection.close()
         raise
     return connection
-
-
-def _options(settings: Mapping[str, str]) -> str:
-    return " ".join(f"-c {name}={_escaped(value)}" for name, value in settings.items())
-
-
-def _escaped(value: str) -> str:
-    """Escapes spaces and backslashes, as libpq's `options` parameter requires."""
-    return re.sub(r"([\\\s])", r"\\\1", value)
 
 
 def _present_passwords(previous: str) -> dict[str, str | None] | None:

@@ -9,7 +9,7 @@ import unicodedata
 
 from psycopg import sql
 
-from lakebase_operator.platform.init_sql import Connection
+from lakebase_operator.postgres.connection import Connection
 
 PASSWORD_BYTES_MAX = 1024
 _ITERATIONS_MAX = 1_000_000

@@ -1,7 +1,7 @@
 """Prepares a database that has started from the pages of another one, before clients may connect to it.
 
 A copy must not act for its original: its subscriptions would take changes away from the original's replication slots, and its
-scheduled jobs would run twice. Connections come from `bootstrap_database.py`.
+scheduled jobs would run twice. Connections come from `bootstrap.py`.
 """
 
 import uuid
@@ -11,8 +11,8 @@ from psycopg import sql
 
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
-from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.tenant_databases import holders_of_roles, set_verifier_unless_locked
+from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.declare.tenant_databases import holders_of_roles, set_verifier_unless_locked
 
 _UPGRADED_SLOTS = "pg_stat/lakebase_upgraded_slots"
 

@@ -8,7 +8,7 @@ All work is SQL on the primary, database by database, so this module knows nothi
 import json
 from dataclasses import dataclass
 
-from lakebase_operator.platform.bootstrap_database import DATABASES, Ask
+from lakebase_operator.postgres.connection import DATABASES, Ask
 
 _WAIT_SECONDS = 30
 

@@ -10,9 +10,9 @@ from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION
 from lakebase_operator.api.roles import DeclaredRole
 from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
 from lakebase_operator.plan.roles_model import AuthorityNote, LakehouseRole
-from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.scram_verifiers import set_password
-from lakebase_operator.platform.tenant_databases import refuse_if_tenant
+from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.declare.tenant_databases import refuse_if_tenant
+from lakebase_operator.postgres.scram_verifiers import set_password
 from lakebase_operator.resources.source_logins import AUTHORITY_COMMENT
 
 _MEMBERSHIPS = """

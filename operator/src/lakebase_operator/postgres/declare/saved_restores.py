@@ -11,7 +11,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from lakebase_operator.api.branch_status import RestoreRecord
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
-from lakebase_operator.platform.bootstrap_database import DeclarationFailed, session
+from lakebase_operator.postgres.connection import DeclarationFailed, session
 
 _RECORDS = TypeAdapter(tuple[RestoreRecord, ...])
 _SAVE = sql.SQL("ALTER DATABASE template0 SET lakebase.restores = {}")

@@ -1,11 +1,11 @@
-"""The prepared transactions that a branch or a restored state has inherited. Connections come from `bootstrap_database.py`."""
+"""The prepared transactions that a branch or a restored state has inherited. Connections come from `bootstrap.py`."""
 
 from collections.abc import Callable
 from typing import cast
 
 from psycopg import sql
 
-from lakebase_operator.platform.init_sql import Connection
+from lakebase_operator.postgres.connection import Connection
 
 _NAMED_MAX = 5
 # A transaction's name has the encoding of its own database. With this setting it arrives as bytes, without a conversion.

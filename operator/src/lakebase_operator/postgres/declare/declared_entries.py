@@ -26,10 +26,9 @@ from lakebase_operator.plan.roles_model import (
     label,
     secret_of,
 )
-from lakebase_operator.platform import declared_databases, declared_roles, tenant_databases
-from lakebase_operator.platform.bootstrap_database import DeclarationFailed, session
-from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.scram_verifiers import NoPassword, has_other_password
+from lakebase_operator.postgres.connection import Connection, DeclarationFailed, session
+from lakebase_operator.postgres.declare import declared_databases, declared_roles, tenant_databases
+from lakebase_operator.postgres.scram_verifiers import NoPassword, has_other_password
 
 ReadPassword = Callable[[str, str], Awaitable[str | None]]
 """Takes the names of a Secret and of its role. Returns None if the role needs no password here. Raises: NoPassword."""

@@ -11,12 +11,11 @@ import psycopg
 from psycopg import errors, sql
 from psycopg.pq import TransactionStatus
 
+from lakebase_operator.postgres.connection import Connection
 from lakebase_operator.resources.member_manifest import digest
 
 POST_INIT_FIELD = "spec.bootstrap.initdb.postInitSQL"
 ON_CREATE_FIELD = "spec.onCreateSQL"
-
-Connection = psycopg.Connection[tuple[object, ...]]
 
 _COMMENT_PREFIX = "What Lakebase keeps in this database."
 # The comment that earlier releases wrote on completion.
@@ -40,6 +39,11 @@ _SET = re.compile(r"\s*SET\s[^;]*;?\s*", re.IGNORECASE)
 
 class StatementFailed(psycopg.Error):
     """A user's statement failed; the text gives the statement's number and the reason."""
+
+    @property
+    def is_mistake(self) -> bool:
+        """Whether the statement itself is wrong. Errors of the connection and of the server are transient."""
+        return not isinstance(self.__cause__, psycopg.OperationalError)
 
     def __init__(self, number: int, error: psycopg.Error) -> None:
         """number: counted from 1."""
