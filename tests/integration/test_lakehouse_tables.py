@@ -167,6 +167,18 @@ def test_any_name_is_mirrored(world: Scene) -> None:
     world.check('it\'s "ü" %20 {0}', "a/../b")
 
 
+def test_schemas_of_our_commands_are_mirrored_only_by_name(world: Scene) -> None:
+    """Regression: under `*.*`, a copy from `recover` brought the left-out columns of its original into the lake."""
+    schemas = ("recovered_7", "recovered_8", "lakebase_migration", "recovered_cars")
+    world.run("; ".join(f"create schema {it}; create table {it}.t as select 1 as n" for it in schemas))
+    world.run("alter schema recovered_cars owner to pg_database_owner")
+    world.select(tables=("*.*", "recovered_8.*"))
+
+    world.settle()
+
+    assert [it for it in schemas if world.metadata("t", it)] == ["recovered_8", "recovered_cars"]
+
+
 def test_tables_that_cannot_be_mirrored_say_why(world: Scene) -> None:
     """None of them is left out in silence, and one that is excluded is not reported."""
     world.run("create unlogged table loose (id int); create table bare (); create unlogged table ignored (id int)")

@@ -18,7 +18,7 @@ Ask = Callable[[str], Sequence[Sequence[Any]]]
 _RELATIONS = r"""
 SELECT c.oid::int8, nspname::text, relname::text, relkind::text, relpersistence::text, relfilenode::int8,
        coalesce(amname::text, 'heap'), relispopulated, coalesce(inhparent::int8, 0), relispartition,
-       coalesce(i.xmin::text::int8, 0)
+       coalesce(i.xmin::text::int8, 0), nspowner = 10 AND nspname ~ '^(recovered_|lakebase_migration$)'
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace LEFT JOIN pg_am ON pg_am.oid = relam
 LEFT JOIN pg_inherits i ON inhrelid = c.oid AND NOT inhdetachpending
 WHERE relkind IN ('r', 'p', 'f', 'm', 'v') AND nspname !~ '^pg_' AND nspname <> 'information_schema' ORDER BY c.oid, inhparent
@@ -122,10 +122,17 @@ class _Relation:
     parent: int
     is_partition: bool
     attached_by: int
+    is_of_command: bool
+    """It is in a schema that `recover`, `revert` or `migrate` has created, as the superuser `postgres` (OID 10)."""
 
     @property
     def label(self) -> str:
         return label(self.schema, self.name)
+
+    def is_among(self, entries: Sequence[str]) -> bool:
+        """A copy from `recover` has the columns that `excludeColumns` hides in its original, so an entry must name its schema."""
+        naming = [it for it in entries if it.startswith(f"{self.schema}.")] if self.is_of_command else entries
+        return matches(naming, self.label)
 
 
 def read_tables(ask: Ask, selection: Selection, remembered: Remembered, money_digits: int) -> Listing:
@@ -148,7 +155,7 @@ def read_tables(ask: Ask, selection: Selection, remembered: Remembered, money_di
         """A partition is mirrored on its own only if its parent is not. No pattern stands for a view, which may show anything."""
         for relation in (it for it in among if not matches(selection.exclude, it.label)):
             if relation.label in selection.tables or (
-                relation.kind not in "mv" and matches(selection.tables, relation.label)
+                relation.kind not in "mv" and relation.is_among(selection.tables)
             ):
                 yield relation
             elif relation.kind == "p":
