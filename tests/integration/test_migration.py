@@ -205,7 +205,7 @@ def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> Non
         for part in (
             "wal_level = replica: set it to logical",
             "max_replication_slots is too low: the copy needs 3 in addition to those in use, but the setting leaves only 2",
-            "ALTER ROLE shop REPLICATION",
+            'ALTER ROLE "shop" REPLICATION',
             "does not own the tables public.foreigners",
             "cannot read all rows of public.acknowledged",
             "triggers twice on public.acknowledged",
@@ -304,16 +304,24 @@ def test_a_check_through_a_pooler_leaves_its_connections_alone(lakebase: LocalLa
 
 
 def test_check_names_the_limits_of_the_lakebase(lakebase: LocalLakebase) -> None:
-    """Regression: a fourth migration waited for a worker for ever, and too many tables were blamed on the source."""
+    """Regression: a fourth migration waited for a worker for ever, and too many tables were blamed on the source.
+
+    Also, the migration's record, with the source's password, reached publications and slots in the database `postgres`.
+    """
     waiting = "connection 'host=/dev/null/none' publication none with (connect = false)"
     with source(TESTED_MAJOR, SMALL) as old, inside(lakebase, "postgres") as connection:
         for number in range(3):
             connection.execute(f"create subscription s{number} {waiting}; alter subscription s{number} enable".encode())
+        connection.execute("select pg_create_logical_replication_slot('decodes', 'test_decoding')")
+        connection.execute("create publication everything for all tables")
         said = migrate(lakebase, "check", "--from", old.url, check=False)
+        connection.execute("select pg_drop_replication_slot('decodes'); drop publication everything")
         for number in range(3):
             changes = f"alter subscription s{number} disable; alter subscription s{number} set (slot_name = none)"
             connection.execute(f"{changes}; drop subscription s{number}".encode())
         assert "max_logical_replication_workers (4) of the lakebase is too low" in said
+        assert "publications everything in the lakebase's database postgres are FOR ALL TABLES" in said
+        assert "replication slots decodes decode all tables" in said
 
         with old.connect() as owner:
             owner.execute("".join(f"create table t{it} (t text primary key);" for it in range(700)).encode())

@@ -174,7 +174,7 @@ def back(
         record.forget(sides.control, migration)
     person.tell(
         "Users can no longer connect to the database in the lakebase: "
-        f"DROP DATABASE {shown(identifier(migration.database))} removes it."
+        f"DROP DATABASE {identifier(migration.database)} removes it."
     )
 
 

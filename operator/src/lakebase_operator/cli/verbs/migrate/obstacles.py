@@ -11,7 +11,7 @@ from lakebase_operator.cli.verbs.migrate.pause import lasting_sessions
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, not_of_extension, read_tables
 from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.postgres.declare.bootstrap import md5_advice
-from lakebase_operator.postgres.psql import SETTINGS, Database, Pooled, Session, literal, shown
+from lakebase_operator.postgres.psql import SETTINGS, Database, Pooled, Session, identifier, literal, shown
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed, names_text, size_text
 
@@ -86,6 +86,15 @@ _OBSTACLES = {
     "make them ordinary triggers with ALTER TABLE … ENABLE TRIGGER": f"""
         SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
         WHERE tgenabled IN ('A', 'R') AND relnamespace IN {USER_SCHEMAS}""",
+}
+# A migration's record is a row in the lakebase's database `postgres`. Plugins other than pgoutput decode all tables.
+_RECORD_OBSTACLES = {
+    "the publications {} in the lakebase's database postgres are FOR ALL TABLES, so they would publish the migration's record "
+    "with the source's password: replace them with publications that list their tables or schemas": """
+        SELECT pubname FROM pg_publication WHERE puballtables ORDER BY 1""",
+    "the replication slots {} decode all tables of the lakebase's database postgres, so their consumers would get the "
+    "migration's record with the source's password: drop these slots first": """
+        SELECT slot_name FROM pg_replication_slots WHERE database = current_database() AND plugin <> 'pgoutput' ORDER BY 1""",
 }
 _NOTES = {
     "only this database is migrated, not {}: run `migrate` for each one that you need": """
@@ -162,7 +171,7 @@ def examine(shell: PrimaryShell, source: Database, lakebase: Database, database:
         maintenance = _maintenance_database(shell, source, server.database)
         obstacles = [*source_obstacles(server, tables, maintenance), *_listed(there, _OBSTACLES)]
         notes = [*table_notes(server, tables), *_role_notes(there, here, server.database), *_listed(there, _NOTES)]
-        obstacles += stream.worker_obstacles(here, copies=True)
+        obstacles += [*stream.worker_obstacles(here, copies=True), *_listed(here, _RECORD_OBSTACLES)]
         notes += _setting_notes(shell, source, lakebase)
         available = set(here.texts("SELECT name FROM pg_available_extensions"))
         if missing := sorted(set(there.texts("SELECT extname FROM pg_extension")) - available):
@@ -208,7 +217,7 @@ def source_obstacles(server: Server, tables: Sequence[Table], maintenance_databa
     if not server.may_replicate:
         yield (
             f"{server.role} lacks the REPLICATION attribute at the source: "
-            f"run ALTER ROLE {server.role} REPLICATION (at RDS: GRANT rds_replication)"
+            f"run ALTER ROLE {identifier(server.role)} REPLICATION (at RDS: GRANT rds_replication)"
         )
     if not server.owns_database:
         yield f"{server.role} does not own the database, and so cannot stop its writes: make it a member of the owner's role"
