@@ -516,6 +516,7 @@ def _compute_report(reply: replies.ComputeStatus) -> ComputeReport:
         lease_remaining_ms=reply.lease_remaining_ms,
         replay_lsn=reply.replay_lsn or NO_LSN,
         replay_lag_ms=reply.replay_lag_ms or 0,
+        has_replica_trouble=bool(reply.replica_trouble),
         shard_map_version=reply.shard_map.version if reply.shard_map else 0,
         shards=tuple(each.shard for each in reply.shard_map.shards) if reply.shard_map else (),
         driver=reply.driver,

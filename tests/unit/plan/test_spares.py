@@ -80,6 +80,17 @@ def test_a_replica_is_preferred_while_it_has_caught_up(behind_bytes: int, expect
     assert target(world, with_commit(look(world), world.agents["demo-1"].replay + behind_bytes)) == expected
 
 
+@pytest.mark.parametrize("kind", [RequestKind.FAILOVER, RequestKind.SWITCHOVER])
+@pytest.mark.parametrize("stall", [{"replay_lag_ms": 16_000}, {"has_replica_trouble": True}])
+def test_a_spare_is_preferred_to_a_stalled_replica(kind: RequestKind, stall: dict[str, object]) -> None:
+    """Regression: a replica that lacked only a few bytes was chosen although its replay had stood still for long."""
+    world = with_spare()
+    world.ask(kind)
+    observed = look(world)
+
+    assert [target(world, it) for it in (observed, with_compute(observed, "demo-1", **stall))] == ["demo-1", "demo-2"]
+
+
 def test_a_lagging_replica_is_preferred_while_a_page_server_is_silent() -> None:
     """The spare's cold start would wait for the page server, and nothing would take the term from it."""
     world = with_spare()

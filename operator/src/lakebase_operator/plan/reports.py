@@ -239,6 +239,8 @@ class ComputeReport:
     lease_remaining_ms: int = 0
     replay_lsn: Lsn = NO_LSN
     replay_lag_ms: int = 0
+    has_replica_trouble: bool = False
+    """WAL does not arrive at the replica, or its replay has stood still for long."""
     shard_map_version: int = 0
     shards: tuple[int, ...] = ()
     """The shards in the agent's map."""

@@ -232,6 +232,7 @@ class ComputeStatus(Reply):
     crash: CrashBody | None = None
     max_loss_ms: NonNegativeInt | None = None
     commits_held: str | None = None
+    replica_trouble: str | None = None
 
 
 class Usage(Reply):

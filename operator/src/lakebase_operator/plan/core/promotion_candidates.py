@@ -7,16 +7,20 @@ from lakebase_operator.naming import page_server
 from lakebase_operator.plan.core.computes import is_cordoned, is_leaving, is_near_the_end, is_replica, is_spare
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.postgres_check import may_not_start
+from lakebase_operator.plan.reports import ComputeReport
 
 _UNUSABLE = {"failed", "stopping"}
+STALLED_MS = 1000
+"""A replica that has not replayed WAL within this time of its arrival may take longer than a spare's cold start."""
 
 
 def candidates(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGrant]:
     """The computes that can be granted a term: they answered in this observation, with the writer UUID that the status has.
 
-    Best first: replicas that have caught up, spares, replicas that lag, and computes that are still starting. Among replicas the
-    one that has replayed most comes first. While a page server is silent, all replicas come before the spares, whose cold start
-    would wait for it. A compute whose PostgreSQL has not passed its check follows all these, and those about to stop come last.
+    Best first: replicas that have caught up, spares, replicas that lag or are stalled, and computes that are still starting.
+    Among replicas the one that has replayed most comes first. While a page server is silent, all replicas come before the spares,
+    whose cold start would wait for it. A compute whose PostgreSQL has not passed its check follows all these, and those about to
+    stop come last.
     """
     usable: list[tuple[bool, int, int, ComputeGrant]] = []
     for grant in draft.stored.computes:
@@ -24,7 +28,7 @@ def candidates(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGran
         if grant.name in excluded or report is None or report.writer != grant.writer or report.state in _UNUSABLE:
             continue
         kinds = (
-            is_replica(report) and (is_near_the_end(draft, report) or None in page_server_lags(draft)),
+            is_replica(report) and (_keeps_up(draft, report) or None in page_server_lags(draft)),
             _is_ready_spare(draft, grant.name),
             is_replica(report),
             not may_not_start(report),
@@ -32,6 +36,11 @@ def candidates(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGran
         )
         usable.append((is_leaving(draft, grant.name), kinds.index(True), -int(report.replay_lsn), grant))
     return [grant for *_, grant in sorted(usable, key=lambda row: row[:3])]
+
+
+def _keeps_up(draft: Draft, report: ComputeReport) -> bool:
+    """Whether little is left to replay, and the replay moves: a pause or a query can hold up the last few bytes for ever."""
+    return is_near_the_end(draft, report) and report.replay_lag_ms < STALLED_MS and not report.has_replica_trouble
 
 
 def has_recent_candidate(draft: Draft, excluded: Collection[str]) -> bool:
