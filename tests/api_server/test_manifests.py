@@ -409,3 +409,22 @@ def test_overridden_setting_is_refused_in_a_new_manifest_and_when_it_is_added(na
     apply("overriding", "{ssl: 'off', work_mem: 5MB}")
     with pytest.raises(CommandFailed, match="sync_replication_slots is set by Lakebase"):
         apply("overriding", "{ssl: 'off', sync_replication_slots: 'on'}")
+
+
+def test_max_loss_is_refused_together_with_asynchronous_commits(namespace: Namespace) -> None:
+    """In a new manifest and in a changed one, however the name and the value are spelled."""
+
+    def apply(parameters: str, limit: str = ", maxLoss: 10s") -> None:
+        backup = f"{{to: {{url: s3://west/bounded}}, stream: true{limit}}}"
+        head = "apiVersion: lakebase.dev/v1alpha1\nkind: LakebaseCluster\nmetadata: {name: bounded}"
+        spec = f"objectStorage: {{url: s3://lakebase/bounded}}, paused: true, backup: {backup}"
+        namespace.kubectl("apply", "-f", "-", text=f"{head}\nspec: {{{spec}, postgres: {{parameters: {parameters}}}}}")
+
+    with pytest.raises(CommandFailed, match="maxLoss does not bound commits"):
+        apply("{Synchronous_Commit: 'fAlse'}")
+    apply("{synchronous_commit: 'off'}", limit="")
+    with pytest.raises(CommandFailed, match="maxLoss does not bound commits"):
+        apply("{synchronous_commit: 'off'}")
+    apply("{synchronous_commit: local, jit: 'off'}")
+    with pytest.raises(CommandFailed, match="maxLoss does not bound commits"):
+        apply("{synchronous_commit: '0'}")

@@ -9,9 +9,11 @@ from control_plane.loop import TICK_MS
 from control_plane.scenes import look, serving
 from control_plane.shipper import limit_in
 from control_plane.world import World
-from lakebase_operator.api.allowed_changes import check_change
+from lakebase_operator.api.allowed_changes import check_change, check_settings
+from lakebase_operator.api.asynchronous_commits import UNBOUNDED
 from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST
 from lakebase_operator.api.bootstrap import Standby
+from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus, RestorePhase
 from lakebase_operator.api.stream import LIMIT_DEFERRED, SealedState
 from lakebase_operator.plan.core.draft import Draft
@@ -40,6 +42,33 @@ def streaming(backup: object) -> World:
 def limits(world: World) -> tuple[set[int], int]:
     """What the computes obey, and what the stream promises."""
     return {world.agents[it.name].max_loss_ms for it in world.status.computes}, world.members.stream.max_loss_ms
+
+
+@pytest.mark.parametrize("name", ["synchronous_commit", "Synchronous_COMMIT"])
+def test_limit_is_refused_together_with_asynchronous_commits(name: str) -> None:
+    """Regression: such a source confirmed commits for 55 s after it was cut off, with a limit of 5 s."""
+
+    def spec(value: str, backup: object = LIMITED) -> ClusterSpec:
+        return demo(backup=backup, postgres={"parameters": {name: value}}).spec
+
+    for off in ("off", "OFF", "oFf", "false", "False", "no", "NO", "0"):
+        for before in (None, spec("on"), spec(off, STREAM)):
+            assert check_settings(before, spec(off)) == [f"spec: {UNBOUNDED}"]
+        assert check_settings(None, spec(off, STREAM)) == []
+    for waiting in ("on", "local", "remote_write", "remote_apply", "true", "yes", "1"):
+        assert check_settings(None, spec(waiting)) == []
+
+
+def test_lakebase_that_has_a_limit_and_asynchronous_commits_is_warned_and_keeps_its_failover() -> None:
+    """An earlier release accepted its manifest, and an upgrade of the operator must not take it out of service."""
+    world = serving(backup=LIMITED, postgres={"parameters": {"synchronous_commit": "off"}})
+    term = world.status.term
+    assert check_settings(world.cluster.spec, world.cluster.spec) == []
+
+    world.agents[world.status.primary].kill(world.now)
+    world.settle()
+
+    assert (world.status.term > term, bool(world.status.reason("MaxLossEvaded"))) == (True, True)
 
 
 def test_limit_is_promised_only_once_every_compute_obeys_it_and_restarts_nothing() -> None:

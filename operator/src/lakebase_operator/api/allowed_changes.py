@@ -7,6 +7,7 @@ too.
 from collections.abc import Iterator
 from typing import cast
 
+from lakebase_operator.api.asynchronous_commits import UNBOUNDED, evades_max_loss
 from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST
 from lakebase_operator.api.bootstrap import RESTORE_FIXED, Bootstrap
 from lakebase_operator.api.branch import FIXED, BranchSpec
@@ -46,9 +47,16 @@ def check_change(
 
 
 def check_settings(before: ClusterSpec | None, after: ClusterSpec) -> list[str]:
-    """Returns one line for each overridden setting that `after` adds. before: None for a new lakebase."""
+    """Returns one line for each setting that `after` adds, and that is overridden or evades `maxLoss`.
+
+    before: None for a new lakebase.
+    """
     known = overridden(before.postgres.parameters, has_own_tls=before.needs_tls) if before else {}
-    return check_added(known, overridden(after.postgres.parameters, has_own_tls=after.needs_tls))
+    problems = check_added(known, overridden(after.postgres.parameters, has_own_tls=after.needs_tls))
+    has_evaded = before is not None and evades_max_loss(before.postgres.parameters, before.backup)
+    if evades_max_loss(after.postgres.parameters, after.backup) and not has_evaded:
+        problems.append(f"spec: {UNBOUNDED}")
+    return problems
 
 
 def check_branch_settings(before: BranchSpec | None, after: BranchSpec) -> list[str]:

@@ -15,6 +15,7 @@ from pydantic import (
 )
 from pydantic.config import JsonDict
 
+from lakebase_operator.api.asynchronous_commits import rule_against_evading
 from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST, Backup
 from lakebase_operator.api.bootstrap import RESTORE_FIXED, STANDBY_FIXED, STANDBY_STAYS, Bootstrap, Initdb, Standby
 from lakebase_operator.api.compute import Compute, Volume
@@ -101,6 +102,7 @@ CHANGES = rules(
         "(has(oldSelf.spec.standby.of) ? oldSelf.spec.standby.of : ''))",
         STANDBY_FIXED,
     ),
+    more=[rule_against_evading()],
 )
 """Rules by which the API server compares a changed spec with the status, which says what is in force."""
 

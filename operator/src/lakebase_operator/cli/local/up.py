@@ -293,7 +293,7 @@ def _choose_ports(directory: Directory, port: int | None) -> None:
 
 
 def _check_settings(directory: Directory, declared: LakebaseCluster) -> None:
-    """Raises: NotReady if the manifest adds a setting that would have no effect."""
+    """Raises: NotReady if the manifest adds a setting that would have no effect, or that evades `maxLoss`."""
     known = read_manifest(directory).spec if directory.manifest_file.exists() else None
     if problems := check_settings(known, declared.spec):
         raise NotReady("\n".join(problems))

@@ -1,5 +1,6 @@
 """The condition that warns of declared settings which are not in force (`api/overridden_settings.py`)."""
 
+from lakebase_operator.api.asynchronous_commits import UNBOUNDED, evades_max_loss
 from lakebase_operator.api.overridden_settings import overridden, partly_overridden
 from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
@@ -16,6 +17,9 @@ def _conditions(draft: Draft, _log: Log) -> list[Condition]:
         has_replicas=spec.compute.replicas > 0,
         has_checksums=spec.bootstrap.initdb is not None,
     )
+    if evades_max_loss(spec.postgres.parameters, spec.backup):
+        text = "; ".join([UNBOUNDED, *problems])[:MESSAGE_CHARACTERS]
+        return [Condition.of("SettingsApplied", False, "MaxLossEvaded", text)]
     text = "; ".join(problems)[:MESSAGE_CHARACTERS]
     return [Condition.of("SettingsApplied", False, "SettingsOverridden", text)] if problems else []
 
