@@ -1764,6 +1764,10 @@ spec:
                   isLimitDeferred:
                     description: Its own `maxLoss` waits until its own stream has been current, whose bucket may be in the lost region.
                     type: boolean
+                  isStreamUnwritten:
+                    description: Since its promotion it has written neither a stream nor a backup, so no standby can have taken over
+                      from it.
+                    type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               borrowing:

@@ -3334,6 +3334,10 @@ spec:
                   isLimitDeferred:
                     description: Its own `maxLoss` waits until its own stream has been current, whose bucket may be in the lost region.
                     type: boolean
+                  isStreamUnwritten:
+                    description: Since its promotion it has written neither a stream nor a backup, so no standby can have taken over
+                      from it.
+                    type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               borrowing:
@@ -4292,6 +4296,21 @@ spec:
             || (self.spec.standby.from == oldSelf.spec.standby.from && (has(self.spec.standby.of) ? self.spec.standby.of : '''') ==
             (has(oldSelf.spec.standby.of) ? oldSelf.spec.standby.of : ''''))'
           message: 'spec.standby: `from` and `of` cannot change once a promotion has begun: leave them as they were'
+        - rule: '!(has(self.spec.backup) && has(self.spec.backup.maxLoss) && has(self.spec.postgres) && has(self.spec.postgres.parameters))
+            || self.spec.postgres.parameters.all(name, name.lowerAscii() != ''synchronous_commit'' || !(name in self.spec.postgres.parameters
+            && self.spec.postgres.parameters[name] in [''0'', ''FALSE'', ''FALSe'', ''FALsE'', ''FALse'', ''FAlSE'', ''FAlSe'', ''FAlsE'',
+            ''FAlse'', ''FaLSE'', ''FaLSe'', ''FaLsE'', ''FaLse'', ''FalSE'', ''FalSe'', ''FalsE'', ''False'', ''NO'', ''No'', ''OFF'',
+            ''OFf'', ''OfF'', ''Off'', ''fALSE'', ''fALSe'', ''fALsE'', ''fALse'', ''fAlSE'', ''fAlSe'', ''fAlsE'', ''fAlse'', ''faLSE'',
+            ''faLSe'', ''faLsE'', ''faLse'', ''falSE'', ''falSe'', ''falsE'', ''false'', ''nO'', ''no'', ''oFF'', ''oFf'', ''ofF'',
+            ''off'']) || (oldSelf.hasValue() && has(oldSelf.value().spec.backup) && has(oldSelf.value().spec.backup.maxLoss) && has(oldSelf.value().spec.postgres)
+            && has(oldSelf.value().spec.postgres.parameters) && name in oldSelf.value().spec.postgres.parameters && oldSelf.value().spec.postgres.parameters[name]
+            in [''0'', ''FALSE'', ''FALSe'', ''FALsE'', ''FALse'', ''FAlSE'', ''FAlSe'', ''FAlsE'', ''FAlse'', ''FaLSE'', ''FaLSe'',
+            ''FaLsE'', ''FaLse'', ''FalSE'', ''FalSe'', ''FalsE'', ''False'', ''NO'', ''No'', ''OFF'', ''OFf'', ''OfF'', ''Off'', ''fALSE'',
+            ''fALSe'', ''fALsE'', ''fALse'', ''fAlSE'', ''fAlSe'', ''fAlsE'', ''fAlse'', ''faLSE'', ''faLSe'', ''faLsE'', ''faLse'',
+            ''falSE'', ''falSe'', ''falsE'', ''false'', ''nO'', ''no'', ''oFF'', ''oFf'', ''ofF'', ''off'']))'
+          message: 'spec: backup.maxLoss does not bound commits with synchronous_commit = off, which a cut-off primary goes on confirming:
+            remove either maxLoss or that parameter'
+          optionalOldSelf: true
     additionalPrinterColumns:
     - name: Phase
       type: string

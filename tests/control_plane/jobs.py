@@ -28,6 +28,8 @@ class Jobs:
         self.by_name: dict[str, ObservedJob] = {}
         self.backups: list[tuple[str, int]] = []
         """The branch and the position of each backup, oldest first."""
+        self.is_store_away = False
+        """Backups and their verifications fail."""
         self._begun: dict[str, tuple[int, tuple[str, int] | None]] = {}
         """By job: when it began, and the backup that it is making."""
         self._converting: tuple[int, Conversion] | None = None
@@ -64,6 +66,9 @@ class Jobs:
         for name, (begun_ms, backup) in self._begun.items():
             job = self.by_name.get(name)
             if job is None or job.state is not JobState.RUNNING or now - begun_ms < _RUN_MS:
+                continue
+            if self.is_store_away:
+                self.by_name[name] = replace(job, state=JobState.FAILED, message="the store does not answer")
                 continue
             report: dict[str, object] = {"relations": 1, "layers": 1, "took_ms": _RUN_MS}
             if backup is not None:

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from control_plane.clusters import demo
 from control_plane.scenes import look, serving
 from control_plane.world import World
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
@@ -122,13 +123,14 @@ def test_shipper_ships_the_last_commit_before_it_stops_and_returns_at_the_wake()
     """Once the safekeepers have stopped, nothing can be shipped."""
     world = streaming(compute=SLEEPY)
     stream = world.members.stream
-    stream.is_away = True
+    # A stream that is known to fail would keep the lakebase awake.
+    stream.hangs = True
     world.fall_asleep()
     world.rounds(30, ticks=10)
     assert stream.lsn < max(world.acknowledged.values())
     assert not world.status.is_storage_asleep
 
-    stream.is_away = False
+    stream.hangs = False
     world.stop_safekeepers()
     assert stream.lsn >= max(world.acknowledged.values())
     assert (world.members.shippers, world.status.holds("Streaming")) == ({}, True)
@@ -137,20 +139,82 @@ def test_shipper_ships_the_last_commit_before_it_stops_and_returns_at_the_wake()
     assert world.members.shippers[SHIPPER].state == "shipping"
 
 
-def test_dead_bucket_keeps_nothing_awake_and_holds_up_a_wake_only_while_the_stream_is_declared() -> None:
-    """A standby may have taken over meanwhile, but the user must have a way out."""
+def test_lakebase_does_not_fall_asleep_while_its_stream_fails() -> None:
+    """Regression: it fell asleep, and then no client could wake it."""
     world = streaming(compute=SLEEPY)
     world.members.stream.is_away = True
+
+    world.rounds(30, ticks=10)
+
+    assert (world.status.sleep, bool(world.status.reason("StreamUnusable"))) == (None, True)
+    world.members.stream.is_away = False
+    world.fall_asleep()
+
+
+@pytest.mark.parametrize("has_local_proxy", [False, True])
+def test_dead_bucket_holds_up_a_wake_only_while_the_stream_is_declared_and_is_named(has_local_proxy: bool) -> None:
+    """A standby may have taken over meanwhile, but the user must have a way out. Regression: clients were told to check that the
+    operator runs, and the status sent people to the logs.
+    """
+    world = serving(plan, has_local_proxy=has_local_proxy, backup=STREAM, compute=SLEEPY)
+    world.fall_asleep()
+    world.members.stream.is_away = True
     world.stop_safekeepers()
-    assert (world.members.shippers, world.status.holds("Streaming")) == ({}, False)
+    assert world.members.shippers == {}
 
     world.host.waiting += 1
     world.rounds(60, ticks=4)
     assert world.host.waiting
     assert "no standby has taken over" in " ".join(world.status.waiting)
+    route = world.host.endpoints if has_local_proxy else world.members.proxies["demo-door-0"].route
+    unavailable = world.status.reason("AwaitsStream")
+    assert route is not None
+    assert unavailable is not None
+    assert (route.is_asleep, "s3://west/demo" in route.why, route.why) == (False, True, unavailable.message)
 
     world.declare(backup=BACKUP)
     world.connect()
+
+
+def promoted_without_its_bucket(*, hangs: bool = False, **spec: object) -> World:
+    """A standby that has taken over, and whose own stream leads to the lost region."""
+    world = World(demo(standby={"from": "s3://east/demo", "prove": "never"}, backup=STREAM, **spec))
+    stream = world.members.stream
+    world.ask(RequestKind.PROMOTE)
+    world.until("sealed", lambda: world.status.standby and world.status.standby.seal)
+    # From here on, the world's one stream is that of the promoted lakebase.
+    stream.sealed_by, stream.is_away, stream.hangs = None, not hangs, hangs
+    world.jobs.is_store_away = True
+    world.until("serving", lambda: world.status.holds("Available"))
+    return world
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_promoted_standby_waits_for_no_bucket_to_which_it_has_never_written(hangs: bool) -> None:
+    """Regression: it fell asleep, and did not wake while the region that it had replaced was down."""
+    world = promoted_without_its_bucket(hangs=hangs, compute=SLEEPY)
+
+    world.fall_asleep()
+    world.operators[0].crash()
+    world.connect()
+    world.declare(fenced=True)
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+    world.declare(fenced=False, compute={"replicas": 0})
+    world.until("released", lambda: world.status.holds("Available"))
+    world.ask(RequestKind.UPGRADE, "18")
+    world.until("upgraded", lambda: world.status.postgres_major == 18 and world.status.restore is None)
+
+
+def test_promoted_standby_that_has_written_its_stream_looks_for_a_seal() -> None:
+    """The way back is a new standby of that stream, which can take over during a sleep."""
+    world = promoted_without_its_bucket(compute=SLEEPY)
+    world.members.stream.is_away = False
+    world.fall_asleep()
+
+    world.members.stream.sealed_by = WEST
+    world.host.waiting += 1
+
+    assert_stays_fenced(world)
 
 
 def test_dead_bucket_holds_up_no_failover_even_with_a_new_shipper() -> None:

@@ -156,6 +156,8 @@ class StandbyStatus(OperatorModel):
     sealed_ms: int = 0
     is_limit_deferred: bool = Field(default=False, exclude_if=lambda value: not value)
     """Its own `maxLoss` waits until its own stream has been current, whose bucket may be in the lost region."""
+    is_stream_unwritten: bool = Field(default=False, exclude_if=lambda value: not value)
+    """Since its promotion it has written neither a stream nor a backup, so no standby can have taken over from it."""
 
     @property
     def other_standby(self) -> str:

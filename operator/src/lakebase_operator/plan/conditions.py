@@ -35,6 +35,7 @@ from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, REASON_CHARACT
 from lakebase_operator.plan.core.postgres_check import failure
 from lakebase_operator.plan.core.quorum import NOBODY, Log, all_members, are_safekeepers_on_demand, observe_log
 from lakebase_operator.plan.core.reporter import Reporter
+from lakebase_operator.plan.core.seal import why_start_waits
 from lakebase_operator.plan.model import (
     NAME_TAKEN,
     DeclareDatabase,
@@ -80,7 +81,7 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
     storage = _object_storage(draft)
     ahead = _pages_ahead(draft, log)
     conditions = [
-        available_in_sleep(draft) or _available(draft, log),
+        _awaited_stream(draft) or available_in_sleep(draft) or _available(draft, log),
         _write_quorum(draft, log),
         _page_service(draft),
         storage,
@@ -127,6 +128,12 @@ def _summary(conditions: dict[str, Condition]) -> str:
     ready, degraded = conditions["Ready"], conditions["Degraded"]
     worst = degraded if degraded.status == "True" else ready if ready.status != "True" else None
     return f"{worst.reason}: {worst.message}".removesuffix(": ") if worst is not None else ""
+
+
+def _awaited_stream(draft: Draft) -> Condition | None:
+    """The condition `Available` while PostgreSQL's start waits for the stream's bucket; otherwise None."""
+    why = "" if draft.spec.fenced or draft.spec.paused else why_start_waits(draft)
+    return Condition.of("Available", False, "AwaitsStream", why[:MESSAGE_CHARACTERS]) if why else None
 
 
 def _available(draft: Draft, log: Log) -> Condition:

@@ -46,7 +46,7 @@ from lakebase_operator.plan.model import Observed, Plan, RemoveMember, RequestKi
 from lakebase_operator.plan.operations.backup.runs import keep_backups
 from lakebase_operator.plan.operations.backup.status import BACKUP
 from lakebase_operator.plan.operations.failover.decision import decide_writer
-from lakebase_operator.plan.operations.failover.phases import drive_failover
+from lakebase_operator.plan.operations.failover.phases import drive_failover, tell_waiting_clients
 from lakebase_operator.plan.operations.failover.status import FAILOVER
 from lakebase_operator.plan.operations.maintenance.held import held_values, in_force
 from lakebase_operator.plan.operations.maintenance.phases import begin_rollout, follow_rollout
@@ -143,6 +143,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield drive_sleep, Kind.WITH_STATUS, Work.USE_LOG
     yield keep_fenced, Kind.WITH_STATUS, Work.USE_LOG
     yield commit_log_end, Kind.MAIN, Work.USE_LOG
+    yield tell_waiting_clients, Kind.WITH_STATUS, None
     yield drive_failover, Kind.ANY, Work.CONTINUE_FAILOVER
     yield decide_writer, Kind.ANY, Work.BEGIN_FAILOVER
     yield judge_disks, Kind.MAIN, Work.USE_LOG

@@ -83,6 +83,11 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "CannotWake": Explanation(
         "The database is asleep and does not wake, so clients cannot connect.", _LOGS, "logs", Weight.OUTAGE
     ),
+    "AwaitsStream": Explanation(
+        "Clients cannot connect, because the bucket of spec.backup does not work.",
+        "Repair the bucket. If you are sure that no standby has taken over, remove spec.backup.stream instead.",
+        weight=Weight.OUTAGE,
+    ),
     "PrimaryStarting": _NO_PRIMARY,
     "NoPrimary": _NO_PRIMARY,
     "EndpointElsewhere": Explanation(
@@ -130,6 +135,10 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "SettingsOverridden": Explanation(
         "Lakebase overrides some of the PostgreSQL settings in the manifest, always or in the cases named.",
         "Remove them from spec.postgres.parameters.",
+    ),
+    "MaxLossEvaded": Explanation(
+        "A takeover by a standby can lose more commits than spec.backup.maxLoss says.",
+        "Remove synchronous_commit from spec.postgres.parameters.",
     ),
     "NotRenewed": Explanation(
         "Certificates of the lakebase's own servers were not renewed. When they expire, the database stops.",

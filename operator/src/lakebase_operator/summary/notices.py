@@ -173,7 +173,8 @@ def _is_covered(condition: Condition, phase: str) -> bool:
         return True
     if phase in _STARTING_PHASES:
         return condition.type in _FALSE_AT_START
-    is_about_primary = condition.type in ("Available", "FencingArmed") and condition.reason != "CannotWake"
+    is_stuck = condition.reason in ("CannotWake", "AwaitsStream")
+    is_about_primary = condition.type in ("Available", "FencingArmed") and not is_stuck
     return is_about_primary and phase in _CHANGING_PHASES
 
 

@@ -10,6 +10,7 @@ from lakebase_operator.plan.client_model import ProxyReport
 from lakebase_operator.plan.core.computes import has_ended, is_leaving, is_near_the_end, is_replica, silent_ms
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.seal import why_start_waits
 from lakebase_operator.plan.model import Endpoints, PointEndpoints
 from lakebase_operator.plan.reports import ComputeReport, ComputeRole, LastReport
 
@@ -55,12 +56,10 @@ def draining(draft: Draft) -> tuple[str, ...]:
 
 def endpoints_for(draft: Draft, read_write: str = "", read_only: tuple[str, ...] = ()) -> Endpoints:
     """The endpoints that lead to these computes. Without a primary they lead to the proxy, if there is one."""
-    if (
-        read_write
-        or draft.kind is Kind.SUCCESSOR
-        or (draft.spec.compute.sleep_after is None and draft.stored.sleep is None)
-    ):
+    if read_write or draft.kind is Kind.SUCCESSOR:
         return Endpoints(read_write, read_only)
+    if draft.spec.compute.sleep_after is None and draft.stored.sleep is None:
+        return Endpoints("", read_only, why=why_start_waits(draft) if draft.site.local_proxy else "")
     if draft.site.local_proxy:
         return Endpoints("", read_only, is_asleep=is_closed_for_sleep(draft), why=why_no_primary(draft))
     present, name = draft.observed.endpoints, proxy_name(draft)
@@ -109,6 +108,8 @@ def why_no_primary(draft: Draft) -> str:
     stored = draft.stored
     if is_closed_for_sleep(draft):
         return ""
+    if why := why_start_waits(draft):
+        return why[:MESSAGE_CHARACTERS]
     refused = stored.reason("CannotStart")
     for grant in stored.computes:
         member = draft.observed.members.get(grant.name)

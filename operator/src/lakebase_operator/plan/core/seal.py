@@ -30,8 +30,28 @@ def ships_other_log(draft: Draft) -> bool:
 
 
 def has_stream(draft: Draft) -> bool:
-    """Whether a standby could take over from this branch."""
+    """Whether this branch declares a stream."""
     return draft.kind is Kind.MAIN and stream_store(draft.spec) is not None
+
+
+def may_be_sealed(draft: Draft) -> bool:
+    """Whether a standby could have taken over from this branch.
+
+    A promoted standby's `backup.to` is usually in the region that it has replaced. It must not wait for a bucket there to which
+    it has never written.
+    """
+    standby = draft.stored.standby
+    return has_stream(draft) and not (standby is not None and standby.is_stream_unwritten)
+
+
+def note_written_stream(draft: Draft) -> None:
+    """Notes that a promoted standby has written something from which another standby could take over."""
+    standby, backup, report = draft.status.standby, draft.status.backup, shipper_report(draft)
+    if standby is None or not standby.is_stream_unwritten:
+        return
+    is_shipped = report is not None and (report.shipped_lsn or report.state not in ("starting", "shipping"))
+    if is_shipped or (backup is not None and backup.last is not None):
+        draft.note(standby=standby.but(is_stream_unwritten=False))
 
 
 def is_stream_in_trouble(draft: Draft) -> bool:
@@ -46,7 +66,7 @@ def awaits_stream(draft: Draft) -> bool:
     must not depend on the backups' store. It waits only if the shipper is new too.
     """
     failover = draft.stored.failover
-    if failover is None or failover.from_term == 0 or not has_stream(draft) or is_seen_open(draft):
+    if failover is None or failover.from_term == 0 or not may_be_sealed(draft) or is_seen_open(draft):
         return False
     if not draft.stored.primary or is_returning(draft):
         return True
@@ -57,9 +77,19 @@ def awaits_stream(draft: Draft) -> bool:
     return max(member.running_ms if member else 0, draft.since_ms(failover.started_ms)) < FIRST_LOOK_MS_MAX
 
 
+def why_start_waits(draft: Draft) -> str:
+    """Names the bucket if PostgreSQL has waited for it for longer than a shipper needs to start; otherwise empty."""
+    failover, store = draft.stored.failover, stream_store(draft.spec)
+    if failover is None or store is None or not awaits_stream(draft):
+        return ""
+    if draft.since_ms(failover.started_ms) < FIRST_LOOK_MS_MAX:
+        return ""
+    return f"PostgreSQL starts only once the stream in {store.url} can be used, since a standby may have taken over"
+
+
 def is_returning(draft: Draft) -> bool:
     """Whether most safekeepers have just started, as when a whole region returns, and the shipper is yet to try the stream."""
-    if not has_stream(draft) or not draft.stored.primary:
+    if not may_be_sealed(draft) or not draft.stored.primary:
         return False
     report = shipper_report(draft)
     if report is not None and (report.is_open or report.is_cut_off):
@@ -73,7 +103,7 @@ def backup_awaits_stream(draft: Draft) -> bool:
 
     Backups go on beside a shipper that is known to fail, and during a sleep, which has no shipper.
     """
-    if not has_stream(draft) or draft.stored.is_asleep:
+    if not may_be_sealed(draft) or draft.stored.is_asleep:
         return False
     report = shipper_report(draft)
     is_unread = report is None or report.state == "starting"

@@ -28,6 +28,7 @@ from lakebase_operator.plan.core.computes import (
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members, is_majority
 from lakebase_operator.plan.core.requests import displace_request, pending_request
+from lakebase_operator.plan.core.seal import awaits_stream
 from lakebase_operator.plan.model import Fence, FenceReply, PointEndpoints, RequestKind
 from lakebase_operator.plan.operations.failover.detection import agree, signals_of
 from lakebase_operator.plan.operations.failover.retarget import retarget
@@ -56,6 +57,13 @@ def drive_failover(draft: Draft, log: Log) -> None:
             _promote(draft, failover)
         case FailoverPhase.SWITCH:
             _switch(draft, failover)
+
+
+def tell_waiting_clients(draft: Draft, log: Log) -> None:
+    """Gives the endpoints the cause while a start without a primary is held up, so that a refusal does not blame the operator."""
+    failover = draft.stored.failover
+    if failover is not None and not draft.stored.primary and (awaits_stream(draft) or not log.majority_answers()):
+        _close_read_write(draft, failover)
 
 
 def _is_gone(draft: Draft, log: Log, failover: FailoverState) -> bool:

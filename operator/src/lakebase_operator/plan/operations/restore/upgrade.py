@@ -16,7 +16,7 @@ from lakebase_operator.plan.cluster.membership import is_change_due
 from lakebase_operator.plan.core.computes import has_primary
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import NOBODY, Log
-from lakebase_operator.plan.core.seal import has_stream, is_seen_open, is_stream_in_trouble
+from lakebase_operator.plan.core.seal import is_seen_open, is_stream_in_trouble, may_be_sealed
 from lakebase_operator.plan.model import EnsureMember, Request, Result
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.resources.upgrade import UPGRADE_JOB
@@ -36,7 +36,7 @@ def begin_upgrade(draft: Draft, log: Log, request: Request, first_shard: int) ->
         return Impossible(
             f"{draft.name} runs PostgreSQL {stored.postgres_major}, and an upgrade leads to a later major"
         )
-    if has_stream(draft) and is_stream_in_trouble(draft):
+    if may_be_sealed(draft) and is_stream_in_trouble(draft):
         return Impossible("after a failed upgrade, PostgreSQL would wait for the stream: see the condition Streaming")
     if why := _other_work(draft, log):
         return NotYet(why)
@@ -120,7 +120,7 @@ def _other_work(draft: Draft, log: Log) -> str:
         return "the change of the page servers or the safekeepers to end"
     if stored.not_in_force:
         return f"the rollout to end: {stored.not_in_force[0]}"
-    if has_stream(draft) and not is_seen_open(draft):
+    if may_be_sealed(draft) and not is_seen_open(draft):
         return "a look at the stream"
     is_making = UPGRADE_JOB in draft.observed.jobs or any(it.state is BranchState.MAKING for it in stored.branches)
     return "a branch to be made" if is_making else ""

@@ -27,6 +27,7 @@ from lakebase_operator.plan.core.computes import (
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.requests import pending_request
+from lakebase_operator.plan.core.seal import is_seen_open, is_stream_in_trouble, may_be_sealed
 from lakebase_operator.plan.model import RemoveMember, RequestKind
 from lakebase_operator.plan.operations.sleep.activity import Awake, uses
 from lakebase_operator.plan.reports import LastReport
@@ -120,6 +121,8 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
             )
     if not log.majority_answers() or not has_primary(draft):
         yield Awake("Unavailable", "the primary or a majority of the safekeepers does not answer")
+    if may_be_sealed(draft) and (is_stream_in_trouble(draft) or not is_seen_open(draft)):
+        yield Awake("StreamUnusable", "the stream of spec.backup cannot be used, and a wake would wait for it")
     if is_verifying(draft):
         yield Awake("LakehouseVerifying", "`lakehouse verify` compares the tables")
     if lacks_commits(draft, log):

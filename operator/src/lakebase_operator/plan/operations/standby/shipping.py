@@ -14,6 +14,7 @@ from lakebase_operator.plan.core.seal import (
     awaits_stream,
     is_seen_open,
     is_stream_in_trouble,
+    note_written_stream,
     shipper_report,
     ships_other_log,
 )
@@ -38,6 +39,7 @@ def keep_stream(draft: Draft, log: Log) -> None:
     """Plans the shipper. Call it after `keep_backups`, and before `drive_storage`."""
     stored, store, name = draft.stored, stream_store(draft.spec), shipper_name(draft.name)
     _end_deferral(draft)
+    note_written_stream(draft)
     if not stored.sealed_by and stored.handover is None:
         draft.note(stream=None if store is None else _state(draft, log, store.url))
     # A handover belongs to one stream, whatever the manifest says meanwhile.

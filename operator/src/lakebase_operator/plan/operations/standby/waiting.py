@@ -226,6 +226,7 @@ def _sealed(draft: Draft, state: StandbyStatus, seal: str) -> StandbyStatus:
     # A lakebase that has data has only lost its status, and its own stream may promise the limit already.
     is_deferred = bool(draft.spec.backup and draft.spec.backup.max_loss) and not draft.observed.identity_hint
     state = state.but(seal=seal, promotion="", sealed_ms=draft.observed.now_ms, is_limit_deferred=is_deferred)
+    state = state.but(is_stream_unwritten=not draft.observed.identity_hint)
     draft.grant(standby=state)
     draft.event("Promoted", f"this lakebase takes over: {seal}")
     return state

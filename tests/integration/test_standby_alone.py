@@ -1,0 +1,35 @@
+"""A promoted standby while the region that it has replaced stays down, with real processes. Directories are the regions."""
+
+from pathlib import Path
+
+import pytest
+
+from lakebase_testing.clients import stored_ids
+from lakebase_testing.local import LocalLakebase
+from lakebase_testing.regions import start_streaming, streaming_to
+
+
+@pytest.mark.promise("A promoted standby does not depend on the region that it has replaced")
+def test_promoted_standby_wakes_and_restarts_without_the_bucket_for_its_way_back(tmp_path: Path) -> None:
+    """Regression: it fell asleep, and then refused all clients until its own stream's bucket was back."""
+    url, lost = f"file://{tmp_path}/west", tmp_path / "east"
+    # No directory can be made below a file.
+    lost.touch()
+    with LocalLakebase(up=False, replicas=0) as west:
+        with LocalLakebase(up=False, replicas=0) as east:
+            start_streaming(east, url)
+            west.change(standby={"from": url, "prove": "never"}, backup=streaming_to(f"file://{lost}/backups"))
+            west.change_compute(sleepAfter="5s")
+            west.up()
+            east.command("handover", "--yes")
+        west.command("promote", "--yes")
+
+        asleep = west.wait_asleep()
+
+        assert not asleep.holds("Streaming")
+        with west.connect() as connection:
+            connection.execute("insert into acknowledged values (1, 'woken')")
+        west.command("down")
+        west.up()
+        with west.connect() as connection:
+            assert stored_ids(connection) == {1}
