@@ -16,10 +16,12 @@ from lakebase_operator.cli.target import ComputeDisk
 from lakebase_operator.cli.verbs.drill.cache_disk import measure
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.branch_homes import branch_names
+from lakebase_operator.postgres.settings import ROLE_SETTINGS, as_options
 from lakebase_testing import backups
 from lakebase_testing.clients import create_table
 from lakebase_testing.cloud_bucket import cloud_bucket
 from lakebase_testing.faults import FailingDisk, sized_volume, throttled, throttling_unavailable
+from lakebase_testing.harmful_settings import set_all, worst_values
 from lakebase_testing.local import LocalBranch, LocalLakebase, compute_spec, load
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
@@ -168,7 +170,7 @@ def test_interrupted_drill_deletes_its_branch_and_that_of_a_killed_one(
 @pytest.mark.parametrize("spares", [0, pytest.param(1, marks=pytest.mark.soak)])
 def test_drill_names_the_rule_that_it_needs_and_lets_a_lakebase_sleep(shared: LocalLakebase, spares: int) -> None:
     """The advice must work. An only compute restarts without a failover. The lakebase's `synchronous_commit` must not cost
-    commits.
+    commits, and no setting of the database may stop the sleep or the drill's clients.
     """
     rules = ["host app app all scram-sha-256", "host all all all reject"]
     shared.declare(compute=compute_spec(0), pooler=None, postgres={"hba": rules})
@@ -178,9 +180,14 @@ def test_drill_names_the_rule_that_it_needs_and_lets_a_lakebase_sleep(shared: Lo
 
     postgres = {"hba": [refused.stderr.split("`")[1], *rules], "parameters": {"synchronous_commit": "off"}}
     shared.declare(compute=compute_spec(0, sleepAfter="5s", spares=spares), postgres=postgres)
+    dsn = shared.dsn()
+    with shared.connect() as owner:
+        set_all(owner, "DATABASE app", worst_values(owner, "app"))
     before = shared.wait_asleep()
     shown = shared.command("drill", "--seconds=2", timeout_seconds=DRILL_SECONDS).stdout
     after = shared.settled()
+    with psycopg.connect(dsn, options=as_options(ROLE_SETTINGS)) as owner:
+        owner.execute("alter database app reset all")
 
     assert "acknowledged commits lost: 0 of " in shown
     assert bool(re.search("primary killed: .*, until it was restarted", shown)) == (spares == 0)

@@ -21,6 +21,7 @@ from lakebase_lakehouse.postgres_tables import Heap, SourceTable
 from lakebase_lakehouse.source import Source
 from lakebase_operator.api.lakehouse import Selection, TableState
 from lakebase_testing.catalog_front import TOKEN, catalog_front
+from lakebase_testing.harmful_settings import set_all, worst_values
 from lakebase_testing.lake import in_lake, reader
 from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
 from lakebase_testing.postgres import value
@@ -409,12 +410,9 @@ def test_materialized_view_follows_each_refresh(world: Scene, monkeypatch: pytes
     assert (seen[0], world.verdicts()) == (False, {})
 
 
-@pytest.mark.parametrize(
-    "setting", ["default_transaction_isolation = serializable", "local_preload_libraries = absent"]
-)
-def test_setting_of_the_database_does_not_stop_the_mirror(world: Scene, setting: str) -> None:
+def test_no_setting_of_the_database_stops_the_mirror(world: Scene) -> None:
     """Regression: a replica refuses serializable transactions, and no table was mirrored."""
-    world.run(f"alter database {world.database} set {setting}")
+    set_all(world.connection, f"DATABASE {world.database}", worst_values(world.connection, "postgres"))
 
     world.check("t")
 

@@ -11,12 +11,14 @@ import pytest
 
 from lakebase_operator.api.status import RestorePhase
 from lakebase_operator.naming import page_server
+from lakebase_operator.postgres.settings import ROLE_SETTINGS, as_options
 from lakebase_operator.view_model import RESTORE_PHASES
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.consumers import LOGICAL, as_superuser, receiving, wait_refused
 from lakebase_testing.environment import IS_SOAK, scratch
 from lakebase_testing.examples import EXAMPLES
 from lakebase_testing.halting_operator import halting_operator
+from lakebase_testing.harmful_settings import set_all, worst_values
 from lakebase_testing.lake import difference, in_lake, in_postgres
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, load, superuser_dsn
 from lakebase_testing.majors import (
@@ -57,13 +59,6 @@ SEARCHES = (
     "words @@ to_tsquery('simple', 'Ärger')",
     "lower(name) = lower(U&'\\A7CB')",
 )
-OWNER_SETTINGS = {
-    "local_preload_libraries": "missing",
-    "default_transaction_read_only": "on",
-    "role": "orders",
-    **{f"{kind}_timeout": "1" for kind in ("statement", "transaction", "idle_session", "idle_in_transaction_session")},
-}
-"""What the owner of the Database `orders` may set on it, and `pg_upgrade` must not obey."""
 CONTENTS = "select count(*), md5(string_agg(digest || coalesce(long, ''), '' order by i)), lo_get(4711) from t"
 
 
@@ -202,9 +197,8 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
     lakebase.command("up", "-f", str(EXAMPLES / "database.yaml"))
     tenant = json.loads((lakebase.directory.secrets / "databases" / "orders.json").read_text())["uri"]
     with psycopg.connect(tenant) as connection:
-        connection.execute("create table own as select 1 as one")
-        for name, setting in OWNER_SETTINGS.items():
-            connection.execute(f"alter database orders set {name} = {setting}".encode())
+        connection.execute('create table "own €" as select 1 as one')
+        set_all(connection, "DATABASE orders", worst_values(connection, "orders"))
     with lakebase.connect() as connection, as_superuser(lakebase) as superuser:
         connection.execute("truncate acknowledged; create table mirrored as select generate_series(1, 100) id")
         superuser.execute("alter role app replication")
@@ -260,9 +254,8 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
         psycopg.connect(tenant)
     with pytest.raises(psycopg.OperationalError, match="only to its own database"):
         psycopg.connect(tenant, dbname="app")
-    overrides = "-c local_preload_libraries=" + "".join(f" -c {it}=0" for it in OWNER_SETTINGS if "timeout" in it)
-    with psycopg.connect(tenant, options=overrides) as connection:
-        assert value(connection, "table own") == 1
+    with psycopg.connect(tenant, options=as_options(ROLE_SETTINGS), client_encoding="UTF8") as connection:
+        assert value(connection, 'table public."own €"') == 1
     assert "dropped public.dropped" in lakebase.command("history").stdout
     lakebase.change(pooler=None, lakehouse=None)
     # The manifest still names no version, as under GitOps.

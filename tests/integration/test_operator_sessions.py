@@ -4,29 +4,17 @@ from collections.abc import Generator
 
 import psycopg
 import pytest
-from psycopg import sql
 
 from lakebase_operator.postgres.connection import DeclarationFailed
 from lakebase_operator.postgres.declare.bootstrap import Declaration, declare
 from lakebase_operator.postgres.login import Login
 from lakebase_operator.resources.member_manifest import digest
 from lakebase_testing.environment import scratch
+from lakebase_testing.harmful_settings import set_all, worst_values
 from lakebase_testing.postgres import StockServer, base_backup, number, value
 
 OPERATOR = "the_operator"
 LOGIN = Login("127.0.0.1", 5432, "app", "the-password-of-a-test", "app")
-# Values that would break most client sessions, for settings whose type has no worst value.
-HOSTILE = {
-    "client_encoding": "LATIN1",
-    "default_transaction_isolation": "serializable",
-    "role": "limited",
-    "search_path": "elsewhere, pg_catalog",
-    "session_preload_libraries": "no_such_library",
-    "session_replication_role": "replica",
-    "xmloption": "document",
-}
-# Properties of a single transaction: they cannot be set for all.
-OF_ONE_TRANSACTION = {"transaction_deferrable", "transaction_isolation", "transaction_read_only"}
 
 
 @pytest.fixture(scope="module")
@@ -56,38 +44,12 @@ def forget(server: StockServer) -> None:
         connection.execute("DROP ROLE IF EXISTS app")
 
 
-def hostile_settings(server: StockServer) -> dict[str, str]:
-    """Returns the worst value of each setting that a session can have: each switch inverted, and each limit at its minimum."""
-    query = """
-        SELECT name, vartype, boot_val, min_val FROM pg_settings WHERE context IN ('user', 'superuser')
-        AND category NOT IN ('Developer Options', 'Preset Options') AND name !~ '^(log|debug|trace)_'
-    """
-    with server.connect() as connection:
-        rows: list[tuple[str, str, str, str]] = connection.execute(query).fetchall()
-    found = dict(HOSTILE)
-    for name, kind, boot, least in rows:
-        if name in OF_ONE_TRANSACTION or name in found:
-            continue
-        if kind == "bool":
-            found[name] = "off" if boot == "on" else "on"
-        elif kind == "integer" and name.endswith("_timeout"):
-            found[name] = "1"
-        elif kind == "integer":
-            found[name] = least
-    return found
-
-
 @pytest.mark.promise("No setting of PostgreSQL keeps the operator's sessions from their work")
 def test_no_setting_of_a_session_keeps_the_operator_from_its_work(server: StockServer) -> None:
     """A manifest with `default_transaction_read_only` once gave a lakebase that was never ready. This test sets all settings."""
     forget(server)
-    settings = hostile_settings(server)
-    assert settings["default_transaction_read_only"] == "on"
-    assert settings["transaction_timeout"] == "1"
     with server.connect() as connection:
-        for name, setting in settings.items():
-            statement = sql.SQL("ALTER ROLE {} SET {} = {}")
-            connection.execute(statement.format(sql.Identifier(OPERATOR), sql.Identifier(name), sql.Literal(setting)))
+        set_all(connection, f"ROLE {OPERATOR}", worst_values(connection, "limited", as_superuser=True))
     statements = ("CREATE TABLE t AS SELECT 'Grüße' AS greeting", "SELECT pg_sleep(0.1)", "GRANT SELECT ON t TO app")
 
     try:

@@ -13,9 +13,10 @@ from lakebase_testing.api_in_memory import as_current_cluster
 
 
 async def answer(request: web.BaseRequest) -> web.StreamResponse:
-    """An API server that has a lakebase `demo` with a primary in every namespace."""
+    """An API server that has a lakebase `demo`, restored from a backup and with a primary, in every namespace."""
     meta = {"name": "demo", "namespace": request.path.split("/")[-3], "uid": "u", "resourceVersion": "1"}
-    return web.json_response({"metadata": meta, "spec": {"bootstrap": {}}, "status": {"primary": "demo-0"}})
+    spec = {"bootstrap": {"restore": {"from": "s3://backups/demo", "database": "shop"}}}
+    return web.json_response({"metadata": meta, "spec": spec, "status": {"primary": "demo-0"}})
 
 
 @pytest.mark.parametrize(
@@ -40,7 +41,9 @@ async def answer(request: web.BaseRequest) -> web.StreamResponse:
 def test_namespace_is_taken_from_anywhere_before_the_double_dash(
     line: str, namespace: str, passed_on: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: `psql demo -n staging` opened a superuser's session in the namespace of the context."""
+    """Regression: `psql demo -n staging` opened a superuser's session in the namespace of the context. After a restore from a
+    backup, the session was in the database `postgres`.
+    """
     words: list[str] = []
     monkeypatch.setattr("lakebase_operator.cli.kubernetes.psql.become", words.extend)
 
@@ -48,6 +51,7 @@ def test_namespace_is_taken_from_anywhere_before_the_double_dash(
         main(shlex.split(line))
 
     assert words[:3] == ["exec", "--namespace", namespace]
+    assert "PGDATABASE=shop" in words
     assert words[words.index("--username") + 2 :] == shlex.split(passed_on)
 
 

@@ -18,15 +18,10 @@ from lakebase._databases import TIMEOUT_SECONDS, Branch
 from lakebase._error import Error
 from lakebase_operator.postgres.connection import Connection, session
 from lakebase_operator.postgres.login import Login
+from lakebase_operator.postgres.settings import ROLE_SETTINGS
 
 # `SET LOGGED` rewrites a table, which may take long. A lock is held only by a transaction that the seed has left open.
-_SETTINGS = {
-    "search_path": "pg_catalog, pg_temp",
-    "default_transaction_read_only": "off",
-    "statement_timeout": "0",
-    "lock_timeout": "10s",
-    "synchronous_commit": "on",
-}
+_SETTINGS = {**ROLE_SETTINGS, "lock_timeout": "10s"}
 _DATABASES = """
 SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND has_database_privilege(oid, 'CONNECT')
 """

@@ -18,40 +18,27 @@ from pyroaring import BitMap
 
 from lakebase_lakehouse.columns import Column
 from lakebase_lakehouse.postgres_tables import Heap, SourceTable
+from lakebase_operator.postgres.settings import ROLE_SETTINGS, as_options
 
 Tids = NDArray[np.int64]
 """Each is a `ctid`: its block times 65,536, plus its offset."""
 
 # The users' settings for the database must change neither the text of a value nor the way in which it is read.
 _SETTINGS = {
-    "search_path": "pg_catalog",
-    "role": "none",
+    **ROLE_SETTINGS,
     "row_security": "off",
-    "DateStyle": "ISO",
     "TimeZone": "UTC",
     "IntervalStyle": "postgres",
     "extra_float_digits": "1",
     "bytea_output": "hex",
-    "standard_conforming_strings": "on",
-    "quote_all_identifiers": "off",
-    "transform_null_equals": "off",
-    # A replica refuses each statement that is serializable.
-    "default_transaction_isolation": r"read\ committed",
-    "exit_on_error": "off",
-    "local_preload_libraries": "",
     # A schema can be renamed under a lock, and a table's name may then lead to a view with its owner's code.
     "restrict_nonsystem_relation_kind": "view,foreign-table",
     # Planning a query may run a function of the table's owner, which must not hold up the other tables for ever.
     "statement_timeout": "10min",
     # Replay may hold the lock of an index while it waits for the mirror's snapshot, and PostgreSQL sees no deadlock in that.
     "lock_timeout": "2s",
-    "transaction_timeout": "0",
-    "idle_in_transaction_session_timeout": "0",
-    "idle_session_timeout": "0",
-    "enable_tidscan": "on",
     "constraint_exclusion": "off",
     "max_parallel_workers_per_gather": "0",
-    "jit": "off",
 }
 _VERSION = np.dtype([("block", ">u4"), ("offset", ">u2"), ("xmin", ">u4")])
 _VERSION_SQL = "tidsend(ctid) || xidsend(xmin)"
@@ -92,9 +79,8 @@ class Rows:
 
 def session_of(where: str, database: str) -> str:
     """Returns libpq's connection string for one of the mirror's sessions."""
-    options = " ".join(f"-c {name}={value}" for name, value in _SETTINGS.items())
     alive = {"connect_timeout": 10, "keepalives_idle": 10, "keepalives_interval": 5, "tcp_user_timeout": 30_000}
-    return make_conninfo(where, dbname=database, options=options, client_encoding="UTF8", **alive)
+    return make_conninfo(where, dbname=database, options=as_options(_SETTINGS), client_encoding="UTF8", **alive)
 
 
 def is_lock_timeout(error: Exception) -> bool:

@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use compute_postgres::session::{Row, Session, SessionError, number, text};
+use compute_postgres::{
+    session::{Row, Session, SessionError, number, text},
+    session_settings::{ANY_SESSION, AS_SUPERUSER, NOT_LOGGED, OWN_STATEMENTS, Settings, login},
+};
 use transfer::Progress;
 use wal::RelFileLocator;
 
@@ -18,32 +21,20 @@ const FINDINGS_MAX: usize = 20;
 /// Classes of SQLSTATE that an index's expression is not to blame for: corruption and internal errors, I/O, resources, shutdown.
 const SERVER_FAULTS: [&str; 4] = ["XX", "58", "53", "57"];
 
-/// Override the settings of roles and databases that would stop a check, hide damage, or need the original's memory.
-const SETTINGS: &[(&str, &str)] = &[
+/// Override the settings of roles and databases that would hide damage, or need the original's memory.
+const CHECKING: Settings = &[
     ("application_name", "lakebase proof"),
-    ("role", "none"),
-    ("event_triggers", "off"),
-    ("session_preload_libraries", ""),
-    ("local_preload_libraries", ""),
-    ("default_transaction_read_only", "off"),
-    ("default_transaction_isolation", "read committed"),
-    ("exit_on_error", "off"),
-    ("transaction_timeout", "0"),
-    ("idle_session_timeout", "0"),
     ("lock_timeout", "1min"),
     ("ignore_checksum_failure", "off"),
     ("zero_damaged_pages", "off"),
     ("work_mem", "16MB"),
     ("maintenance_work_mem", "64MB"),
     ("jit", "off"),
-    ("log_statement", "none"),
-    ("log_min_duration_statement", "-1"),
 ];
 /// For the verification's own statements. With `SQL_ASCII`, names are not converted, and so can be sent back as they came.
-const OWN_SETTINGS: &[(&str, &str)] =
-    &[("search_path", "pg_catalog, pg_temp"), ("client_encoding", "SQL_ASCII"), ("statement_timeout", "0")];
+const OWN_SETTINGS: &[Settings] = &[OWN_STATEMENTS, &[("client_encoding", "SQL_ASCII")]];
 /// For the user's SQL, which may change them.
-const USER_SETTINGS: &[(&str, &str)] = &[("client_encoding", "UTF8"), ("statement_timeout", "1h")];
+const USER_SETTINGS: &[Settings] = &[&[("client_encoding", "UTF8"), ("statement_timeout", "1h")]];
 
 /// A limit of -2 marks a database whose DROP was interrupted.
 const DATABASES: &str = "SELECT oid, datname FROM pg_database WHERE datconnlimit <> -2 ORDER BY datname";
@@ -217,10 +208,9 @@ impl<'a> Databases<'a> {
         tables
     }
 
-    fn connect(&self, database: &[u8], settings: &[(&str, &str)]) -> Result<Session<'a>, SessionError> {
-        let mut parameters = vec![("user", self.superuser.as_slice()), ("database", database)];
-        parameters.extend(SETTINGS.iter().chain(settings).map(|(name, value)| (*name, value.as_bytes())));
-        self.lakebase.connect(&parameters)
+    fn connect(&self, database: &[u8], settings: &[Settings]) -> Result<Session<'a>, SessionError> {
+        let groups = [&[ANY_SESSION, AS_SUPERUSER, NOT_LOGGED], settings, &[CHECKING]].concat();
+        self.lakebase.connect(&login(&self.superuser, database, &groups))
     }
 }
 

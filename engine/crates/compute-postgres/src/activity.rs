@@ -13,6 +13,7 @@ use vfs_abi::answers::{AGENT_APPLICATION, Answers, OWN_APPLICATIONS};
 use crate::{
     local_standby::SLOT,
     session::{Session, SessionError, number, text, within},
+    session_settings::{ANY_SESSION, AS_SUPERUSER, OWN_STATEMENTS, login},
 };
 
 /// How long each session with PostgreSQL may take.
@@ -127,20 +128,9 @@ impl ActivityReader {
     }
 
     fn log_in(&self, database: &[u8]) -> Result<Session<'static>, SessionError> {
-        let parameters: [(&str, &[u8]); _] = [
-            ("user", self.role.as_bytes()),
-            ("database", database),
-            ("application_name", AGENT_APPLICATION.as_bytes()),
-            // These override what the owner of the database may have set for it.
-            ("search_path", b"pg_catalog,pg_temp"),
-            ("role", b"none"),
-            ("client_encoding", b"SQL_ASCII"),
-            ("default_transaction_isolation", b"read committed"),
-            ("local_preload_libraries", b""),
-            ("statement_timeout", b"5s"),
-            ("transaction_timeout", b"0"),
-            ("idle_session_timeout", b"0"),
-        ];
+        let own =
+            [("application_name", AGENT_APPLICATION), ("client_encoding", "SQL_ASCII"), ("statement_timeout", "5s")];
+        let parameters = login(self.role.as_bytes(), database, &[ANY_SESSION, OWN_STATEMENTS, AS_SUPERUSER, &own]);
         Session::open(&self.socket, &parameters, within(SESSION_MAX))
     }
 }

@@ -14,7 +14,7 @@
 //! 2. Shared memory: `area.rs` (WAL positions and the lease), `block_map.rs` (which blocks are on the local disk).
 //! 3. Settings: `settings.rs`, `standby_settings.rs`, `program.rs`.
 //! 4. Files: `data_dir.rs`, then `recovery.rs` and `restore.rs` (PGDATA from a base backup).
-//! 5. SQL: `session.rs`, then `local_standby.rs`, `activity.rs` and `sql_metrics.rs`.
+//! 5. SQL: `session.rs` and `session_settings.rs`, then `local_standby.rs`, `activity.rs` and `sql_metrics.rs`.
 
 mod activity;
 mod area;
@@ -38,6 +38,7 @@ mod recount;
 pub mod recovery;
 pub mod restore;
 pub mod session;
+pub mod session_settings;
 pub mod settings;
 mod shared_memory;
 pub mod sockets;

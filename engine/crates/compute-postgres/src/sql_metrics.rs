@@ -15,7 +15,10 @@ use serde::Deserialize;
 use vfs_abi::answers::AGENT_APPLICATION;
 
 use self::samples::{Query, Samples, label};
-use crate::session::{Session, SessionError, text};
+use crate::{
+    session::{Session, SessionError, text},
+    session_settings::{ANY_SESSION, AS_SUPERUSER, NOT_LOGGED, OWN_STATEMENTS, Settings, login},
+};
 
 /// From the start of a scrape until the built-in queries, and then the user's, are given up. Prometheus waits 10 s by default.
 const BUILT_IN_LIMIT: Duration = Duration::from_secs(5);
@@ -30,31 +33,13 @@ const DATABASES: &str = "
 const CAN_BE_SUPERUSER: &str =
     "select 1 from pg_catalog.pg_roles where rolsuper and pg_catalog.pg_has_role(session_user, oid, 'member')";
 
-/// Settings of every session. They override those of the role and the database.
-const SETTINGS: [(&str, &str); 5] = [
+/// Every session of a scrape only reads, and for a bounded time.
+const SCRAPING: Settings = &[
     ("application_name", AGENT_APPLICATION),
     ("default_transaction_read_only", "on"),
-    ("default_transaction_isolation", "read committed"),
     ("statement_timeout", "3s"),
     // Ends a query that has escaped its timeout, once the agent has closed the session.
     ("client_connection_check_interval", "500ms"),
-];
-
-/// Further settings of the superuser's sessions: they run no code of users, wait for no lock, and stay out of logs and statistics.
-const SUPERUSER_SETTINGS: [(&str, &str); 13] = [
-    ("search_path", "pg_catalog,pg_temp"),
-    ("role", "none"),
-    ("event_triggers", "off"),
-    ("session_preload_libraries", ""),
-    ("local_preload_libraries", ""),
-    ("transaction_timeout", "0"),
-    ("idle_session_timeout", "0"),
-    ("lock_timeout", "200ms"),
-    ("jit", "off"),
-    ("log_statement", "none"),
-    ("log_min_duration_statement", "-1"),
-    ("pgaudit.log", "none"),
-    ("pg_stat_statements.track", "none"),
 ];
 
 /// Reads the metrics of the local PostgreSQL.
@@ -172,34 +157,30 @@ impl SqlMetrics {
         encoding: &str,
         until: Instant,
     ) -> Result<Session<'static>, SessionError> {
-        let settings = [&SUPERUSER_SETTINGS[..], &[("client_encoding", encoding)]].concat();
-        self.session(&self.superuser, database, &settings, until)
+        let own = [("lock_timeout", "200ms"), ("pgaudit.log", "none"), ("client_encoding", encoding)];
+        let groups = [ANY_SESSION, OWN_STATEMENTS, AS_SUPERUSER, NOT_LOGGED, SCRAPING, &own];
+        self.session(&login(self.superuser.as_bytes(), database, &groups), until)
     }
 
     /// Logs in as the query's role. `SET ROLE` in the superuser's session would not do: any function could undo it.
     fn user_session(&self, query: &Query, until: Instant) -> Result<Session<'static>, SessionError> {
-        let mut session =
-            self.session(&query.role, query.database.as_bytes(), &[("client_encoding", "UTF8")], until)?;
+        let groups = [ANY_SESSION, SCRAPING, &[("client_encoding", "UTF8")]];
+        let mut parameters = login(query.role.as_bytes(), query.database.as_bytes(), &groups);
+        // The query may need the rights that its role gets by `ALTER ROLE … SET role`.
+        parameters.retain(|(name, _)| *name != "role");
+        let mut session = self.session(&parameters, until)?;
         if !session.query::<1>(CAN_BE_SUPERUSER)?.is_empty() {
             return Err(SessionError::Ended(format!("role {:?} is a superuser, or a member of one", query.role)));
         }
         Ok(session)
     }
 
-    fn session(
-        &self,
-        role: &str,
-        database: &[u8],
-        settings: &[(&str, &str)],
-        until: Instant,
-    ) -> Result<Session<'static>, SessionError> {
+    fn session(&self, parameters: &[(&str, &[u8])], until: Instant) -> Result<Session<'static>, SessionError> {
         let watch = move || (Instant::now() > until).then(|| "the scrape's time is used up".to_owned());
         if let Some(reason) = watch() {
             return Err(SessionError::Ended(reason));
         }
-        let mut parameters = vec![("user", role.as_bytes()), ("database", database)];
-        parameters.extend(SETTINGS.iter().chain(settings).map(|(name, value)| (*name, value.as_bytes())));
-        Session::open(&self.socket, &parameters, Box::new(watch))
+        Session::open(&self.socket, parameters, Box::new(watch))
     }
 }
 

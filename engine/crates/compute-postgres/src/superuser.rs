@@ -4,21 +4,14 @@ use std::{path::PathBuf, time::Duration};
 
 use vfs_abi::answers::AGENT_APPLICATION;
 
-use crate::session::{Session, SessionError, Watch, within};
+use crate::{
+    session::{Session, SessionError, Watch, within},
+    session_settings::{ANY_SESSION, AS_SUPERUSER, OWN_STATEMENTS, Settings, login},
+};
 
-/// These override what the owner of a database may have set for it.
-const SETTINGS: [(&str, &str); 14] = [
-    ("search_path", "pg_catalog,pg_temp"),
-    ("role", "none"),
-    ("event_triggers", "off"),
-    ("session_preload_libraries", ""),
-    ("local_preload_libraries", ""),
+/// The agent's work gives way to that of clients, and ends with its session.
+const IN_THE_BACKGROUND: Settings = &[
     ("client_encoding", "SQL_ASCII"),
-    ("default_transaction_read_only", "off"),
-    ("default_transaction_isolation", "read committed"),
-    ("statement_timeout", "0"),
-    ("transaction_timeout", "0"),
-    ("idle_session_timeout", "0"),
     ("lock_timeout", "1s"),
     ("client_connection_check_interval", "100ms"),
     ("vacuum_cost_delay", "2ms"),
@@ -53,9 +46,8 @@ impl Superuser {
         application: &str,
         watch: Watch<'a>,
     ) -> Result<Session<'a>, SessionError> {
-        let mut parameters =
-            vec![("user", self.role.as_bytes()), ("database", database), ("application_name", application.as_bytes())];
-        parameters.extend(SETTINGS.map(|(name, value)| (name, value.as_bytes())));
-        Session::open(&self.socket, &parameters, watch)
+        let groups =
+            [ANY_SESSION, OWN_STATEMENTS, AS_SUPERUSER, IN_THE_BACKGROUND, &[("application_name", application)]];
+        Session::open(&self.socket, &login(self.role.as_bytes(), database, &groups), watch)
     }
 }

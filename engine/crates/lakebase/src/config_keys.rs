@@ -4,7 +4,7 @@
 
 use std::io::Write;
 
-use compute_postgres::settings;
+use compute_postgres::{session_settings, settings};
 use member_files::keys;
 use pgtypes::PgMajor;
 use serde_json::json;
@@ -24,6 +24,12 @@ pub(crate) fn run() -> CommandResult {
             "owned": settings::OWNED_SETTINGS,
             "empty": settings::EMPTY_SETTINGS,
             "values": settings::REFUSED_VALUES,
+        },
+        "session_settings": {
+            "any_session": session_settings::ANY_SESSION,
+            "own_statements": session_settings::OWN_STATEMENTS,
+            "as_superuser": session_settings::AS_SUPERUSER,
+            "not_logged": session_settings::NOT_LOGGED,
         },
         "constants": {
             "postgres_major": PgMajor::default().number(),

@@ -15,6 +15,7 @@ use compute_postgres::{
     contained::{self, InitSpec},
     name_own_user,
     program::{self, Release},
+    session_settings::{ANY_SESSION, OWN_STATEMENTS, Settings, pgoptions},
 };
 use pgformat::ControlFile;
 use transfer::{Progress, Scratch, export::ExportedCatalogs};
@@ -27,11 +28,9 @@ const CONFIGURATION: [&str; 4] = ["postgresql.conf", "postgresql.auto.conf", "pg
 const SOCKET_DIRECTORY_BYTES_MAX: usize = 107 - "/.s.PGSQL.50432.lock".len();
 const CONNECTIONS: usize = 20;
 const LIBRARIES: &str = "shared_preload_libraries";
-/// For `PGOPTIONS`, which overrides what the owner of a database may have set for it. `pg_restore`, too, obeys those settings once
-/// it has restored them. `client_encoding` is missing, because no value means "that of each database".
-const SESSION_OPTIONS: &str = "-c role=none -c local_preload_libraries= -c default_transaction_read_only=off \
-    -c statement_timeout=0 -c lock_timeout=0 -c transaction_timeout=0 -c idle_session_timeout=0 \
-    -c idle_in_transaction_session_timeout=0";
+/// For `PGOPTIONS`. `pg_restore`, too, would obey the settings of a database's owner once it has restored them. With `SQL_ASCII`,
+/// no text is converted, whatever encoding a database has.
+const SESSION_SETTINGS: &[Settings] = &[ANY_SESSION, OWN_STATEMENTS, &[("client_encoding", "SQL_ASCII")]];
 
 pub(crate) struct Workshop<'a> {
     upgrade: &'a Upgrade,
@@ -225,7 +224,7 @@ impl<'a> Workshop<'a> {
         let (programs, directory) = (&self.upgrade.programs, self.scratch.path().to_owned());
         let mut environment = if programs.user.is_none() { name_own_user(&directory)? } else { Vec::new() };
         environment.push(("LC_ALL".to_owned(), "C".to_owned()));
-        environment.push(("PGOPTIONS".to_owned(), SESSION_OPTIONS.to_owned()));
+        environment.push(("PGOPTIONS".to_owned(), pgoptions(SESSION_SETTINGS)));
         let path = directory.join("output");
         let log = self.as_user(|| File::create(&path))?;
         let (program, arguments) = (program.to_owned(), arguments.to_vec());

@@ -1,5 +1,5 @@
 # Written by scripts/engine-config from `lakebase config-keys`: edit the engine, and run `make generate`.
-"""What the operator must know of the engine: constants, refused PostgreSQL settings, and the keys of configuration files."""
+"""What the operator must know of the engine: constants, PostgreSQL settings, and the keys of configuration files."""
 
 from collections.abc import Mapping
 
@@ -118,6 +118,53 @@ REFUSED_VALUES: tuple[tuple[str, str, str], ...] = (
     ),
 )
 """Single values that a PostgreSQL setting may not have: name, value, and the rule to tell the user."""
+
+# The settings of Lakebase's own sessions. `compute-postgres/src/session_settings.rs` has the reasons.
+ANY_SESSION: Mapping[str, str] = {
+    "role": "none",
+    "local_preload_libraries": "",
+    "default_transaction_read_only": "off",
+    "default_transaction_deferrable": "off",
+    "default_transaction_isolation": "read committed",
+    "statement_timeout": "0",
+    "transaction_timeout": "0",
+    "idle_session_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+    "synchronous_commit": "on",
+    "exit_on_error": "off",
+}
+OWN_STATEMENTS: Mapping[str, str] = {
+    "search_path": "pg_catalog,pg_temp",
+    "standard_conforming_strings": "on",
+    "array_nulls": "on",
+    "transform_null_equals": "off",
+    "quote_all_identifiers": "off",
+    "DateStyle": "ISO",
+    "check_function_bodies": "on",
+    "row_security": "on",
+    "restrict_nonsystem_relation_kind": "",
+    "default_table_access_method": "heap",
+    "gin_fuzzy_search_limit": "0",
+    "lock_timeout": "0",
+    "enable_hashjoin": "on",
+    "enable_indexscan": "on",
+    "enable_seqscan": "on",
+    "enable_tidscan": "on",
+    "jit": "off",
+}
+AS_SUPERUSER: Mapping[str, str] = {
+    "session_preload_libraries": "",
+    "session_replication_role": "origin",
+    "event_triggers": "off",
+}
+NOT_LOGGED: Mapping[str, str] = {
+    "log_statement": "none",
+    "log_min_error_statement": "panic",
+    "log_min_duration_statement": "-1",
+    "log_min_duration_sample": "-1",
+    "log_transaction_sample_rate": "0",
+    "pg_stat_statements.track": "none",
+}
 
 KEYS: Mapping[str, Mapping[str, str]] = {
     "compute": {

@@ -4,8 +4,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 
 from lakebase_operator.cli.target import Target
-from lakebase_operator.postgres.conninfo import make_conninfo
-from lakebase_operator.postgres.psql import Database, Session
+from lakebase_operator.postgres.psql import Session, superuser_at
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 
@@ -17,9 +16,9 @@ def kept_awake(target: Target, shell: PrimaryShell) -> Generator[PrimaryShell]:
     if all(condition.type != "Asleep" for condition in target.read_status().conditions):
         yield shell
         return
-    server = Database(target.name, make_conninfo(host=shell.host, port=shell.port, user="postgres"))
+    server = superuser_at(shell, "postgres", target.name)
     try:
-        session = Session(shell, server.named("postgres"))
+        session = Session(shell, server)
     except CommandFailed:
         # A user may have dropped that database.
         if (login := target.accepted_spec().bootstrap.login) is None:

@@ -12,7 +12,7 @@ import signal
 import subprocess
 import time
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Self, TypeVar
@@ -20,6 +20,7 @@ from typing import Self, TypeVar
 from psycopg.conninfo import make_conninfo
 from pydantic import TypeAdapter
 
+from lakebase_operator.postgres.settings import ROLE_SETTINGS, SAME_TEXT, SUPERUSER_SETTINGS, as_options
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 
@@ -40,18 +41,24 @@ _GREETING = f"""
 SELECT pg_catalog.current_setting('server_version_num'), source = 'client' AND setting = '{APPLICATION}'
 FROM pg_catalog.pg_settings WHERE name = 'application_name'
 """
-# The same values give the same text on both sides, and no limit meant for clients ends a copy. Older majors lack some settings.
-SETTINGS = """
+_WANTED = {
+    # A migration's source may give its user the needed rights by `ALTER ROLE … SET role`.
+    **{name: value for name, value in ROLE_SETTINGS.items() if name != "role"},
+    **SAME_TEXT,
+    "quote_all_identifiers": "on",
+    "row_security": "off",
+    "lock_timeout": "30s",
+    "client_connection_check_interval": "1s",
+    "tcp_keepalives_idle": "10",
+    "tcp_keepalives_interval": "5",
+    "tcp_keepalives_count": "4",
+}
+# A statement and not start-up parameters, because a migration's source may be of an older major that lacks some of them.
+SETTINGS = f"""
 SET client_min_messages = error;
-SELECT pg_catalog.set_config(name, value, false) FROM (VALUES
-  ('search_path', 'pg_catalog, pg_temp'), ('standard_conforming_strings', 'on'), ('quote_all_identifiers', 'on'),
-  ('DateStyle', 'ISO, YMD'), ('IntervalStyle', 'postgres'), ('TimeZone', 'UTC'), ('extra_float_digits', '3'),
-  ('bytea_output', 'hex'), ('xmloption', 'content'), ('lc_monetary', 'C'), ('row_security', 'off'), ('jit', 'off'),
-  ('statement_timeout', '0'), ('transaction_timeout', '0'), ('idle_session_timeout', '0'), ('lock_timeout', '30s'),
-  ('idle_in_transaction_session_timeout', '0'), ('client_connection_check_interval', '1s'), ('synchronous_commit', 'on'),
-  ('default_transaction_read_only', 'off'), ('default_transaction_isolation', 'read committed'),
-  ('tcp_keepalives_idle', '10'), ('tcp_keepalives_interval', '5'), ('tcp_keepalives_count', '4')
-) AS wanted (name, value) JOIN pg_catalog.pg_settings USING (name);
+SELECT pg_catalog.set_config(name, value, false)
+FROM (VALUES {", ".join(f"('{name}', '{value}')" for name, value in _WANTED.items())}) AS wanted (name, value)
+JOIN pg_catalog.pg_settings USING (name);
 """
 # An event trigger that logs this command's DDL would write rows that the other side lacks. Not every user may prevent that.
 _WITHOUT_EVENT_TRIGGERS = """
@@ -205,6 +212,16 @@ class Session:
             self._unread += read
             self._last = (self._last + read)[-_ERROR_BYTES_MAX:]
         return bool(writable)
+
+
+def superuser_at(
+    shell: PrimaryShell, database: str, side: str, settings: Mapping[str, str] = SUPERUSER_SETTINGS
+) -> Database:
+    """Returns the superuser's way to a database of the primary, for a session or a program. side: its name in messages."""
+    options = as_options(settings)
+    return Database(
+        side, make_conninfo(host=shell.host, port=shell.port, user="postgres", dbname=database, options=options)
+    )
 
 
 def identifier(name: str) -> str:

@@ -1,49 +1,53 @@
-"""The settings of our sessions."""
+"""Which settings each kind of session starts with, so that no setting of a database, a role or the manifest can harm it.
+
+The groups are the engine's (`compute-postgres/src/session_settings.rs`), which says why. Add a harmful parameter there.
+"""
 
 import re
 from collections.abc import Mapping
 
-# Overrides every client setting that could make a statement fail, lose its commit or change its meaning.
-_OVERRIDES: Mapping[str, str] = {
-    "default_transaction_read_only": "off",
-    "default_transaction_deferrable": "off",
-    # At `serializable`, concurrent transactions could make a statement fail.
-    "default_transaction_isolation": "read committed",
-    "statement_timeout": "0",
-    "transaction_timeout": "0",
-    "idle_session_timeout": "0",
-    "idle_in_transaction_session_timeout": "0",
-    # The bootstrap is reported as complete once the commit returns, so the commit must be durable.
-    "synchronous_commit": "on",
-    "role": "none",
-    "row_security": "on",
-    "session_replication_role": "origin",
-    "standard_conforming_strings": "on",
-    "exit_on_error": "off",
-    # Keep failed statements out of the log: they may contain passwords or verifiers.
-    "log_min_error_statement": "panic",
-    # Preload no libraries for the session: a missing library would make the connection fail.
-    "session_preload_libraries": "",
-    "local_preload_libraries": "",
-    # Aborts a running statement once the operator that sent it has disconnected.
-    "client_connection_check_interval": "5s",
-}
-# For the operator's own statements: they use no user objects, and wait for locks only for a bounded time.
+from lakebase_operator.api.engine_config import ANY_SESSION, AS_SUPERUSER, NOT_LOGGED, OWN_STATEMENTS
+
+ROLE_SETTINGS: Mapping[str, str] = {**ANY_SESSION, **OWN_STATEMENTS}
+"""For Lakebase's statements in a session of any role."""
+
+SUPERUSER_SETTINGS: Mapping[str, str] = {**ROLE_SETTINGS, **AS_SUPERUSER}
+"""For a command's statements in a superuser's session. They are logged like those of a person."""
+
+# Aborts a running statement once the operator that sent it has disconnected.
+_ENDS_WITH_OPERATOR = {"client_connection_check_interval": "5s"}
+
 OPERATOR_SETTINGS: Mapping[str, str] = {
-    **_OVERRIDES,
-    "search_path": "pg_catalog, pg_temp",
+    **SUPERUSER_SETTINGS,
+    **NOT_LOGGED,
+    **_ENDS_WITH_OPERATOR,
     "statement_timeout": "60s",
     "lock_timeout": "30s",
-    "event_triggers": "off",
-    "check_function_bodies": "on",
-    "log_statement": "none",
-    "log_min_duration_statement": "-1",
-    "log_min_duration_sample": "-1",
-    "log_transaction_sample_rate": "0",
-    "pg_stat_statements.track": "none",
 }
-# For `postInitSQL`: settings that affect the statements' meaning, such as the time zone, stay as the user set them.
-USER_SQL_SETTINGS: Mapping[str, str] = {**_OVERRIDES, "search_path": '"$user", public'}
+"""For the operator's own statements, which wait only for a bounded time."""
+
+USER_SQL_SETTINGS: Mapping[str, str] = {
+    **ANY_SESSION,
+    **{name: value for name, value in AS_SUPERUSER.items() if name != "event_triggers"},
+    **_ENDS_WITH_OPERATOR,
+    "search_path": '"$user", public',
+    "standard_conforming_strings": "on",
+    "row_security": "on",
+    # A failed statement may contain a password.
+    "log_min_error_statement": "panic",
+}
+"""For `postInitSQL` and `onCreateSQL`. Event triggers fire, and settings such as the time zone stay as the user set them."""
+
+SAME_TEXT: Mapping[str, str] = {
+    "DateStyle": "ISO, YMD",
+    "IntervalStyle": "postgres",
+    "TimeZone": "UTC",
+    "extra_float_digits": "3",
+    "bytea_output": "hex",
+    "xmloption": "content",
+    "lc_monetary": "C",
+}
+"""With these, a value has the same text in every session, and is read back from that text unchanged."""
 
 
 def shield() -> str:

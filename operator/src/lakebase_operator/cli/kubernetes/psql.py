@@ -24,7 +24,7 @@ def _arguments(lakebase: KubernetesTarget, passed_on: tuple[str, ...], *variable
     status = lakebase.wake()
     # Read the spec without validation: an unrelated mistake in the manifest must not lock the user out.
     bootstrap = cast("dict[str, dict[str, dict[str, str]]]", lakebase.find_host()["spec"])["bootstrap"]
-    declared = bootstrap.get("initdb") or bootstrap.get("import") or {}
+    declared = bootstrap.get("initdb") or bootstrap.get("import") or bootstrap.get("restore") or {}
     terminal = ["--stdin", *(["--tty"] if sys.stdin.isatty() else [])]
     # The first psql on an image's PATH is that of the default major.
     major = status.postgres_major

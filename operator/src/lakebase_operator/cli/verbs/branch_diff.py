@@ -7,7 +7,8 @@ import subprocess
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.branch import parent_of
-from lakebase_operator.postgres.conninfo import make_conninfo
+from lakebase_operator.postgres.psql import connection_string, superuser_at
+from lakebase_operator.postgres.settings import SAME_TEXT, SUPERUSER_SETTINGS
 from lakebase_operator.user_messages import CommandFailed
 
 _DUMP_SECONDS = 600
@@ -45,7 +46,7 @@ def schema_diff(target: Target, name: str, database: str | None) -> str:
 
 def _schema(target: Target, database: str) -> list[str]:
     with target.primary_shell() as shell:
-        where = make_conninfo(host=shell.host, port=shell.port, user="postgres", dbname=database)
+        where = connection_string(superuser_at(shell, database, target.name, {**SUPERUSER_SETTINGS, **SAME_TEXT}))
         try:
             dump = subprocess.run(
                 [*shell.prefix, f"{shell.bin_dir}/pg_dump", *_DUMP, f"--dbname={where}"],

@@ -39,7 +39,7 @@ _SHARE = {"name": SHARE_VARIABLE, "valueFrom": {"resourceFieldRef": {"resource":
 
 _HAND_OVER_SECONDS = 8
 # Connection options that keep the preStop query working if a user has configured a missing library, or a role for all
-# sessions.
+# sessions. They are not taken from `engine_config.py`, because a change of this text replaces every compute's pod.
 _SAFE_SESSION_OPTIONS = "-c session_preload_libraries= -c local_preload_libraries= -c role=none"
 _HAND_OVER = f"""
 [ -e {CONFIGURATION}/{NO_HAND_OVER} ] && exit 0

@@ -17,6 +17,7 @@ from lakebase_operator.cli.target import Target
 from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.postgres.login import draw_password
 from lakebase_operator.postgres.scram_verifiers import new_verifier
+from lakebase_operator.postgres.settings import ROLE_SETTINGS, as_options
 from lakebase_operator.user_messages import CommandFailed
 
 CLIENTS = 4
@@ -54,11 +55,10 @@ class Load:
     @property
     def statements(self) -> list[str]:
         """What the superuser runs in the database first. The clients get no right to other tables, and fire no event trigger."""
-        settings = ("synchronous_commit = on", "default_transaction_read_only = off", "event_triggers = off")
         return [
             "SET event_triggers = off",
             f"CREATE ROLE {ROLE} LOGIN PASSWORD '{new_verifier(self._password)}'",
-            *(f"ALTER ROLE {ROLE} SET {setting}" for setting in settings),
+            f"ALTER ROLE {ROLE} SET event_triggers = off",
             f"DO $$BEGIN EXECUTE pg_catalog.format('GRANT CONNECT ON DATABASE %I TO {ROLE}', current_catalog); END$$",
             f"CREATE SCHEMA {ROLE} AUTHORIZATION {ROLE}",
             f"CREATE TABLE {TABLE} (id uuid PRIMARY KEY DEFAULT pg_catalog.gen_random_uuid())",
@@ -69,7 +69,15 @@ class Load:
     def running(self, target: Target) -> Generator[None]:
         """Runs the clients during the block. They reconnect after every error. Raises: CommandFailed, OSError."""
         shell = target.page_server_shell()
-        where = make_conninfo(_TIMEOUTS, host=shell.host, port=shell.port, user=ROLE, dbname=self._database)
+        where = make_conninfo(
+            _TIMEOUTS,
+            options=as_options(ROLE_SETTINGS),
+            client_encoding="UTF8",
+            host=shell.host,
+            port=shell.port,
+            user=ROLE,
+            dbname=self._database,
+        )
         command = [*shell.prefix, "/bin/sh", "-c", _SCRIPT, shell.psql, where]
         with Popen(
             command, stdin=PIPE, stdout=PIPE, stderr=STDOUT, bufsize=0, env=shell.environment, start_new_session=True

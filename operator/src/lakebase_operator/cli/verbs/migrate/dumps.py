@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, nullcontext
 
 from lakebase_operator.postgres.conninfo import conninfo_to_dict, make_conninfo
 from lakebase_operator.postgres.psql import WITH_PASSWORD, Database, connection_string, failure, start_program
+from lakebase_operator.postgres.settings import SAME_TEXT, as_options
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 
@@ -17,8 +18,8 @@ DUMP_APPLICATION = "lakebase migrate dump"
 _DUMP_SECONDS = 3600
 _STAYING_BEHIND = ("--no-tablespaces", "--no-publications", "--no-subscriptions", "--no-security-labels")
 _OWN_SCHEMAS = ("--exclude-schema=lakebase", "--exclude-schema=lakebase_migration")
-_SAME_TEXT = "-c TimeZone=UTC -c standard_conforming_strings=on -c bytea_output=hex -c lc_monetary=C"
-"""The settings that change how constants are dumped, and that `pg_dump` does not set itself."""
+_SAME_TEXT = as_options({**SAME_TEXT, "standard_conforming_strings": "on", "quote_all_identifiers": "off"})
+"""The source may be of an older major, so its dump gets only the settings that change the text."""
 _NAME = r'(?:\w+|(?:"[^"]*")+)'
 _COLUMN_OPTIONS = re.compile(
     rf"^(?P<column>ALTER (?:FOREIGN )?TABLE ONLY {_NAME}\.{_NAME} ALTER COLUMN {_NAME}) SET \((?P<options>[^()\n]+)\);\n",
@@ -119,7 +120,7 @@ def _entry_name(header: re.Match[str]) -> str:
 def _dump(
     shell: PrimaryShell, database: Database, program: str, arguments: Sequence[str], admission: Admission | None
 ) -> str:
-    options = f"{conninfo_to_dict(database.conninfo).get('options', '')} {_SAME_TEXT} -c quote_all_identifiers=off"
+    options = f"{conninfo_to_dict(database.conninfo).get('options', '')} {_SAME_TEXT}"
     conninfo = make_conninfo(connection_string(database), application_name=DUMP_APPLICATION, options=options)
     line = (*arguments, "--no-password", "--encoding=UTF8", f"--dbname={conninfo}")
     with _start(shell, database, program, line, admission) as process:

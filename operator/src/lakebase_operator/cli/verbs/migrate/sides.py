@@ -8,9 +8,8 @@ from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.migrate import dumps, record
 from lakebase_operator.cli.verbs.migrate.pause import Holder
 from lakebase_operator.cli.verbs.migrate.record import Migration, Step
-from lakebase_operator.postgres.conninfo import make_conninfo
-from lakebase_operator.postgres.psql import Database, Session
-from lakebase_operator.postgres.settings import shield
+from lakebase_operator.postgres.psql import Database, Session, superuser_at
+from lakebase_operator.postgres.settings import OPERATOR_SETTINGS
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed, names_text
 
@@ -19,9 +18,7 @@ _SOURCE_IS_OPEN = (Step.PREPARING, Step.COPYING, Step.FOLLOWING, Step.OPEN_BACK)
 
 def own_database(shell: PrimaryShell) -> Database:
     """Returns the lakebase's database `postgres`. Its sessions log no statements, some of which have passwords."""
-    options = f"{shield()} -c pgaudit.log=none"
-    conninfo = make_conninfo(host=shell.host, port=shell.port, user="postgres", dbname="postgres", options=options)
-    return Database("the lakebase", conninfo)
+    return superuser_at(shell, "postgres", "the lakebase", {**OPERATOR_SETTINGS, "pgaudit.log": "none"})
 
 
 class Sides:

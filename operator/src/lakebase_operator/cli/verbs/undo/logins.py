@@ -15,6 +15,7 @@ from lakebase_operator.cli.verbs.undo.tables import oid_array
 from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.postgres.psql import SETTINGS, Database, Session, identifier, literal
 from lakebase_operator.postgres.scram_verifiers import new_verifier
+from lakebase_operator.postgres.settings import ROLE_SETTINGS, as_options
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 
@@ -185,8 +186,7 @@ def _log_in(shell: PrimaryShell, superuser: Session, role: str, rights: str, rep
     for right in ("CONNECT", "TEMPORARY"):
         if not superuser.holds(f"has_database_privilege('{role}', current_database(), '{right}')"):
             superuser.run(f"GRANT {right} ON DATABASE {identifier(database)} TO {role}")
-    options = "-c role=none -c search_path=pg_catalog,pg_temp"
-    where = make_conninfo(superuser.database.conninfo, user=role, options=options)
+    where = make_conninfo(superuser.database.conninfo, user=role, options=as_options(ROLE_SETTINGS))
     try:
         session = Confined(shell, Database(superuser.side, where, password), role)
     except CommandFailed as error:

@@ -26,10 +26,17 @@ from lakebase_operator.cli.verbs.undo.sessions import (
     open_schema,
     readable,
     revoke_defaults,
-    superuser_at,
 )
 from lakebase_operator.cli.verbs.undo.tables import Table, linked_tables, oid_array, read_foreign_keys, read_tables
-from lakebase_operator.postgres.psql import Database, Session, connection_string, failure, identifier, literal
+from lakebase_operator.postgres.psql import (
+    Database,
+    Session,
+    connection_string,
+    failure,
+    identifier,
+    literal,
+    superuser_at,
+)
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 

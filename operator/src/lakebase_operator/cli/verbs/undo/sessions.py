@@ -4,13 +4,12 @@ from collections.abc import Iterable
 
 from lakebase_operator.cli.target import Target
 from lakebase_operator.platform.history.catalog import printable
-from lakebase_operator.postgres.conninfo import make_conninfo
-from lakebase_operator.postgres.psql import Database, Session, shown
+from lakebase_operator.postgres.psql import Session, shown, superuser_at
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 
 PAST = "the temporary branch"
-OWN_SETTINGS = "SET application_name = 'lakebase undo'; SET array_nulls = on"
+OWN_SETTINGS = "SET application_name = 'lakebase undo'"
 
 _END_OF_COPY = b"\n\\."
 
@@ -18,14 +17,6 @@ _END_OF_COPY = b"\n\\."
 def application_database(target: Target) -> str:
     """Returns the name of the declared database."""
     return (target.accepted_spec().bootstrap.login or ("postgres", ""))[0]
-
-
-def superuser_at(shell: PrimaryShell, database: str, side: str) -> Database:
-    """Returns the way to a database. side: its name in messages."""
-    # A database's owner can set these for all who connect to it.
-    options = "-c role=none -c search_path=pg_catalog,pg_temp -c event_triggers=off -c standard_conforming_strings=on"
-    where = make_conninfo(host=shell.host, port=shell.port, user="postgres", dbname=database, options=options)
-    return Database(side, where)
 
 
 def connect(shell: PrimaryShell, database: str, side: str) -> Session:
