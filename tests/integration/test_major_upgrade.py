@@ -251,7 +251,7 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
         assert not difference(in_lake(str(lake / "public/mirrored")), in_postgres(connection, "mirrored"))
     psycopg.connect(lakebase.dsn(), user="visitor", password="secret").close()
     with pytest.raises(psycopg.OperationalError, match="plugins/missing"):
-        psycopg.connect(tenant)
+        psycopg.connect(tenant, options="-c transaction_timeout=0")
     with pytest.raises(psycopg.OperationalError, match="only to its own database"):
         psycopg.connect(tenant, dbname="app")
     with psycopg.connect(tenant, options=as_options(ROLE_SETTINGS), client_encoding="UTF8") as connection:
