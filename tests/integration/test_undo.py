@@ -12,6 +12,7 @@ from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.verbs.history import search
 from lakebase_operator.cli.verbs.past_wal import PastWal
 from lakebase_operator.cli.verbs.undo.written import blocks_in_log
+from lakebase_operator.platform.history.servers import written
 from lakebase_operator.platform.history.xid_and_restore_point import find_commit
 from lakebase_testing import mistakes
 from lakebase_testing.environment import environment
@@ -20,6 +21,7 @@ from lakebase_testing.postgres import number, value
 from lakebase_testing.undoing import (
     GUARD,
     PARAMETERS,
+    ROLES,
     WAITS,
     commit,
     empty_application,
@@ -30,6 +32,7 @@ from lakebase_testing.undoing import (
 )
 from lakebase_testing.waiting import wait_for
 
+NEGATIVE = 'value for domain "amount" violates check constraint "amount_check"'
 REFUSED = ("dropped", "altered", "renewed", "widened", "always", "secured")
 
 
@@ -107,7 +110,8 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
         owner, "UPDATE p SET v = 'later' WHERE id = 1; UPDATE p SET v = '3' WHERE id = 6; DELETE FROM p WHERE id = 4"
     )
     commit(owner, "INSERT INTO d VALUES (7); UPDATE bag SET v = 'c'")
-    commit(owner, "UPDATE shifted SET v = 'A2' WHERE id = 2; UPDATE swapped SET v = 0 WHERE id IN (2, 9)")
+    commit(owner, "UPDATE swapped SET v = 0 WHERE id = 2")
+    second = commit(owner, "UPDATE shifted SET v = 'A2' WHERE id = 2; UPDATE swapped SET v = 0 WHERE id = 9")
     everything = "SELECT t::text FROM p t UNION ALL SELECT t::text FROM c t UNION ALL TABLE bag ORDER BY 1"
     present, still_wrong = rows(owner, everything), "SELECT * FROM swapped WHERE v <> id ORDER BY id"
 
@@ -121,14 +125,14 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
         in stopped.stdout
     )
     assert rows(owner, everything) == present
-    versions = ("(a)", "(1,A)", "(3,C)", "(4,C)", "(1,1)")
     assert set(rows(owner, f"SELECT coalesce(before, after), reason FROM recovered_{xid}.conflicts")) == {
-        *((row, "changed or deleted since") for row in ("(1,1)", "(b)", "(2,B)", "(2,2)", "(9,9)")),
+        *((row, "changed or deleted since") for row in ("(1,1)", "(a)", "(1,A)", "(9,9)")),
         ("(3,3)", "another row has its value in public.p_v_key"),
         ("(3,3)", "the row that it refers to by c_p_fkey is gone"),
         ("(4,4)", "the row that it refers to by c_p_fkey is gone"),
         ("(7)", "other rows refer to it by d_q_fkey"),
-        *((row, "it may be another version of a row with a conflict") for row in versions),
+        *((row, "another row has its value in public.shifted_pkey") for row in ("(2,B)", "(3,C)")),
+        ("(2,2)", "another row has its value in public.swapped_pkey"),
     }
 
     owner.execute("BEGIN; UPDATE p SET v = 'meanwhile' WHERE id = 2")
@@ -142,7 +146,7 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
     assert rows(owner, still_wrong) == [(1, 2002), (2, 0), (9, 0)]
     assert rows(owner, "TABLE of_b") == []
 
-    commit(owner, "UPDATE shifted SET v = 'A' WHERE id = 2; UPDATE swapped SET v = 2009 WHERE id = 9")
+    stored(lakebase).command("revert", second, "--apply")
     rest = lakebase.command("revert", xid, "--apply", "--skip-conflicts", "--trust-owners", "--json")
     assert f"transaction {json.loads(told)['revertedBy']} already reverted some of the rows" in rest.stderr
     assert rows(owner, "TABLE shifted ORDER BY id") == [(1, "A"), (2, "B"), (3, "C")]
@@ -158,6 +162,225 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
     database = api.local(stored(lakebase).directory.root)
     assert database.revert(json.loads(rest.stdout)["revertedBy"], apply=True, trust_owners=True).reverted_by is not None
     assert rows(owner, "TABLE shifted ORDER BY id") == [(2, "A"), (3, "B"), (4, "C")]
+
+
+def conflicts_of(told: str) -> dict[str, set[tuple[str | None, str]]]:
+    """Returns the rows before the mistake that `revert --json` lists for each table with conflicts, and their reasons."""
+    tables = (table for table in json.loads(told)["tables"] if table["conflicts"])
+    return {it["table"]: {(row["before"], row["reason"]) for row in it["conflictingRows"]} for it in tables}
+
+
+def test_later_writer_of_equal_values_is_a_conflict(lakebase: LocalLakebase, app: Connection) -> None:
+    """Freezing, rewrites and the revert of a later mistake only carry a row over, and do not hide its writer either.
+
+    Regression: rows were known only by their text, so the meant UPDATE of one row was undone with the wrong one of all rows.
+    """
+    tables = ("keyed", "keyless", "reinserted", "vacuumed", "clustered", "altered", "reloaded")
+    for table in tables:
+        key = "" if table == "keyless" else "PRIMARY KEY"
+        commit(
+            app,
+            f"CREATE TABLE {table} (id int {key}, v text); INSERT INTO {table} SELECT generate_series(1, 3), 'paid'",
+        )
+    commit(app, "INSERT INTO keyless VALUES (1, 'paid'), (2, 'paid')")
+    wrong = commit(app, *(f"SAVEPOINT s; UPDATE {table} SET v = 'cancelled'; RELEASE s" for table in tables))
+    commit(
+        app,
+        *(
+            f"UPDATE {table} SET v = 'cancelled' WHERE id = 2"
+            for table in ("keyed", "vacuumed", "clustered", "altered")
+        ),
+        "UPDATE keyless SET v = 'cancelled' WHERE ctid = (SELECT min(ctid) FROM keyless WHERE id = 2)",
+        "DELETE FROM reinserted WHERE id = 2; INSERT INTO reinserted VALUES (2, 'cancelled')",
+        "TRUNCATE reloaded; INSERT INTO reloaded SELECT generate_series(1, 3), 'cancelled'",
+    )
+    second = commit(app, "UPDATE keyed SET v = 'worse'; DELETE FROM keyless; UPDATE altered SET v = 'worse'")
+    stored(lakebase).command("revert", second, "--apply")
+    app.execute("VACUUM (FULL, FREEZE) vacuumed, keyless")
+    app.execute("CLUSTER clustered USING clustered_pkey")
+    commit(app, "ALTER TABLE altered ALTER v TYPE text USING v || ''")
+
+    told = stored(lakebase).command("revert", wrong, "--apply", "--skip-conflicts", "--json").stdout
+
+    meant = {table: [1, 2, 3] if table == "reloaded" else [2] for table in tables}
+    assert {it: value(app, f"SELECT array_agg(id ORDER BY id) FROM {it} WHERE v <> 'paid'") for it in tables} == meant
+    assert value(app, "SELECT array_agg(id ORDER BY id) FROM keyless") == [1, 1, 2, 2, 3]
+    assert conflicts_of(told) == {
+        f"public.{table}": {(f"({it},paid)", "a later transaction wrote the same values") for it in ids}
+        for table, ids in meant.items()
+    }
+
+
+AWKWARD = """
+CREATE FUNCTION plain(text) RETURNS text IMMUTABLE RETURN lower($1);
+CREATE FUNCTION folded(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT plain($1)';
+CREATE TYPE mood AS ENUM ('glad', 'sad'); CREATE TYPE letter AS (body xml); CREATE DOMAIN amount AS int;
+CREATE TABLE users (id int PRIMARY KEY, email text, is_deleted bool, mood mood,
+  sort text GENERATED ALWAYS AS (folded(email)) STORED);
+CREATE UNIQUE INDEX one_email ON users (email) WHERE NOT is_deleted;
+INSERT INTO users SELECT n, 'U' || n, false, 'glad' FROM generate_series(1, 100) n;
+CREATE TABLE docs (id int PRIMARY KEY, doc xml, letter letter, status text);
+INSERT INTO docs SELECT n, doc, CASE n WHEN 1 THEN ROW(doc)::letter END, 'ok'
+  FROM generate_series(1, 2) n, CAST('<?xml version="1.0" encoding="UTF-8"?> <a>x</a>' AS xml) AS doc;
+CREATE TABLE items (id int PRIMARY KEY, pos int UNIQUE); INSERT INTO items SELECT n, n FROM generate_series(1, 300) n;
+CREATE TABLE queue (LIKE items INCLUDING ALL); INSERT INTO queue TABLE items;
+CREATE TABLE seats (LIKE items INCLUDING ALL); INSERT INTO seats VALUES (1, 1), (2, 2);
+CREATE TABLE bookings (id int PRIMARY KEY, during int4range, EXCLUDE USING gist (during WITH &&));
+INSERT INTO bookings VALUES (1, '[1,3)'), (2, '[3,5)');
+CREATE TABLE prices (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n amount); INSERT INTO prices (n) VALUES (-1), (1), (2);
+CREATE TABLE "Serial's" (id serial PRIMARY KEY); INSERT INTO "Serial's" SELECT FROM generate_series(1, 5);
+CREATE TABLE ev (year int PRIMARY KEY) PARTITION BY RANGE (year); CREATE TABLE ev_rest PARTITION OF ev DEFAULT;
+CREATE TABLE ev_old PARTITION OF ev FOR VALUES FROM (0) TO (10) PARTITION BY RANGE (year);
+CREATE TABLE ev_old_1 PARTITION OF ev_old DEFAULT; INSERT INTO ev VALUES (1), (20), (30);
+CREATE MATERIALIZED VIEW report AS SELECT 1 WITH NO DATA; INSERT INTO ev VALUES (40)
+"""
+SPOILING = """
+UPDATE users SET is_deleted = true, mood = 'sad'; UPDATE docs SET status = 'x' WHERE id = 1; DELETE FROM docs WHERE id = 2;
+UPDATE items SET pos = pos - 1; UPDATE queue SET pos = pos - 1; UPDATE seats SET pos = -pos; UPDATE seats SET pos = 3 + pos;
+DELETE FROM bookings; DELETE FROM prices WHERE n < 2; UPDATE prices SET id = DEFAULT; TRUNCATE "Serial's" RESTART IDENTITY;
+DELETE FROM ev WHERE year < 40
+"""
+LATER = """
+INSERT INTO users VALUES (101, 'U7', false, 'sad'); ALTER TYPE mood RENAME VALUE 'glad' TO 'happy';
+UPDATE queue SET pos = pos WHERE id = 201; INSERT INTO bookings VALUES (3, '[4,9)'); ALTER DOMAIN amount ADD CHECK (VALUE > 0);
+CREATE TABLE ev_30 PARTITION OF ev FOR VALUES FROM (30) TO (31)
+"""
+
+
+def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: LocalLakebase, app: Connection) -> None:
+    """The preview and a rehearsal on a branch find the same as the revert, and neither commits anything to the lakebase.
+
+    Regressions: each of these tables failed the whole revert, or got wrong values. The records stopped logical subscribers.
+    """
+    commit(app, AWKWARD)
+    documents = "SELECT id, doc::text, (letter).body::text, status FROM docs ORDER BY id"
+    right_documents, xid = rows(app, documents), commit(app, SPOILING)
+    commit(app, LATER)
+    arguments = (xid, "--except=ev_old", "--skip-conflicts")
+    decoded = "SELECT data FROM pg_logical_slot_get_changes('decoded', NULL, NULL)"
+    with superuser(lakebase) as admin:
+        commit(admin, "CREATE PUBLICATION everything FOR ALL TABLES")
+        admin.execute("SELECT pg_create_logical_replication_slot('decoded', 'test_decoding', temporary => true)")
+        rehearsal = stored(lakebase).branch("rehearsal")
+        rehearsed = rehearsal.command("revert", *arguments, "--apply", "--json").stdout
+        lakebase.command("branch", "--name", "rehearsal", "--delete")
+        previewed = lakebase.command("revert", *arguments, "--json").stdout
+        assert (
+            rows(
+                admin,
+                f"SELECT rolname {ROLES} UNION SELECT nspname FROM pg_namespace WHERE nspname = 'recovered_{xid}'",
+            )
+            == []
+        )
+        assert [it for (it,) in rows(admin, decoded) if str(it).startswith("table")] == []
+
+        told = lakebase.command("revert", *arguments, "--apply").stdout
+
+        schemas = {str(it).split(".")[0] for (it,) in rows(admin, decoded) if str(it).startswith("table")}
+        published = rows(admin, f"SELECT FROM pg_publication_tables WHERE schemaname = 'recovered_{xid}'")
+        commit(admin, f"DROP PUBLICATION everything; REFRESH MATERIALIZED VIEW recovered_{xid}.conflicting_rows")
+    assert (schemas, published) == ({"table public"}, [])
+    expected = {
+        "public.users": {("(7,U7,f,happy,u7)", 'duplicate key value violates unique constraint "one_email"')},
+        "public.bookings": {
+            ('(2,"[3,5)")', 'conflicting key value violates exclusion constraint "bookings_during_excl"')
+        },
+        "public.ev_rest": {("(30)", 'new row for relation "ev_rest" violates partition constraint')},
+        "public.prices": {("(1,-1)", f"a column's type no longer accepts its value: {NEGATIVE}")},
+        "public.queue": {
+            ("(201,201)", "a later transaction wrote the same values"),
+            *((f"({n},{n})", "another row has its value in public.queue_pos_key") for n in range(1, 201)),
+        },
+    }
+    assert conflicts_of(previewed) == conflicts_of(rehearsed) == expected
+    listed = rows(app, f"SELECT table_name, before, reason FROM recovered_{xid}.conflicts")
+    assert set(listed) == {(table, *row) for table, found in expected.items() for row in found}
+    assert "\n    (30) deleted: new row for relation" in told
+    assert rows(app, "SELECT id FROM users WHERE is_deleted OR mood <> 'happy' ORDER BY id") == [(7,), (101,)]
+    assert rows(app, documents) == right_documents
+    assert rows(app, "SELECT * FROM items WHERE id <> pos UNION ALL SELECT * FROM seats WHERE id <> pos") == []
+    assert rows(app, "SELECT min(id), count(*) FROM queue WHERE id = pos") == [(202, 99)]
+    assert rows(app, "SELECT id FROM bookings ORDER BY id") == [(1,), (3,)]
+    assert rows(app, "TABLE prices ORDER BY id") == [(2, 1), (3, 2)]
+    assert rows(app, "TABLE ev ORDER BY year") == [(20,), (40,)]
+    commit(app, told.partition("run:\n")[2])
+    assert rows(app, """INSERT INTO "Serial's" DEFAULT VALUES RETURNING id""") == [(6,)]
+
+
+# Every comparison of two keys draws a number from the sequence `comparisons`.
+COUNTED_KEYS = """
+CREATE SEQUENCE comparisons;
+CREATE FUNCTION compare(int, int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+  AS $$ BEGIN PERFORM nextval('public.comparisons'); RETURN btint4cmp($1, $2); END $$;
+CREATE FUNCTION same(int, int) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.compare($1, $2) = 0; END';
+CREATE FUNCTION less(int, int) RETURNS bool IMMUTABLE RETURN compare($1, $2) < 0;
+CREATE OPERATOR === (LEFTARG = int, RIGHTARG = int, FUNCTION = same, COMMUTATOR = ===,
+  RESTRICT = eqsel, JOIN = eqjoinsel, MERGES);
+CREATE OPERATOR <<< (LEFTARG = int, RIGHTARG = int, FUNCTION = less);
+CREATE OPERATOR CLASS counted FOR TYPE int USING btree AS OPERATOR 1 <<<, OPERATOR 3 ===, FUNCTION 1 compare(int, int);
+CREATE TABLE p (id int NOT NULL); CREATE UNIQUE INDEX ON p (id counted);
+CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p (id))
+"""
+
+
+def test_foreign_key_without_an_index_takes_no_quadratic_work(lakebase: LocalLakebase, app: Connection) -> None:
+    """Regression: the last check compared every parent with every child, which took hours for a million rows."""
+    count = 1000
+    with superuser(lakebase) as admin:
+        commit(
+            admin, COUNTED_KEYS, f"INSERT INTO p SELECT generate_series(1, {count}); INSERT INTO c SELECT id, id FROM p"
+        )
+        xid = commit(admin, f"TRUNCATE p CASCADE; INSERT INTO p SELECT -generate_series(1, {count})")
+        commit(admin, "INSERT INTO c VALUES (-1, -1)")
+        before = number(admin, "SELECT last_value FROM comparisons")
+
+        stored(lakebase).command("revert", xid, "--apply", "--skip-conflicts")
+
+        assert number(admin, "SELECT last_value FROM comparisons") - before < count * count / 2
+        assert (
+            rows(admin, "SELECT count(*), min(id) FROM p UNION ALL SELECT count(*), min(id) FROM c")
+            == [(count + 1, -1)] * 2
+        )
+
+
+# What the release without materialized views left after `revert {xid} --apply --skip-conflicts`.
+OLD_RECORDS = """
+CREATE SCHEMA recovered_{xid};
+CREATE TABLE recovered_{xid}.conflicts (table_name text, reason text, before text, after text, owner name);
+COMMENT ON TABLE recovered_{xid}.conflicts IS 'Made by lakebase revert.';
+INSERT INTO recovered_{xid}.conflicts VALUES ('public.other', 'changed or deleted since', '(1)', '(2)', 'postgres');
+CREATE TABLE recovered_{xid}.reverted_{oid} (
+  position text, relation oid, step bigint, by_transaction bigint NOT NULL, before text, after text, is_in_place bool,
+  PRIMARY KEY (position, relation, step));
+INSERT INTO recovered_{xid}.reverted_{oid}
+  VALUES ('{position}', {oid}, 0, txid_current(), NULL, NULL, NULL),
+    ('{position}', {oid}, 2, txid_current(), E'(\\xe9)', NULL, false);
+INSERT INTO t VALUES ('back')
+"""
+
+
+def test_notes_of_an_earlier_release_are_honoured_in_any_encoding(lakebase: LocalLakebase) -> None:
+    """The row that the earlier run restored is not doubled. Regression: a byte that is not UTF-8 failed the revert."""
+    with superuser(lakebase) as admin:
+        admin.execute("CREATE DATABASE latin ENCODING 'SQL_ASCII' LOCALE 'C' LOCALE_PROVIDER libc TEMPLATE template0")
+    with superuser(lakebase, "latin") as latin:
+        latin.execute("SET client_encoding = 'UTF8'")
+        commit(latin, "CREATE TABLE t (v text); INSERT INTO t VALUES ('back'), (E'\\xe9')")
+        commit(latin, "CREATE TABLE u (v text); INSERT INTO u VALUES (E'\\xe8')")
+        xid, oid = commit(latin, "DELETE FROM t; UPDATE u SET v = 'x'"), number(latin, "SELECT 't'::regclass::oid")
+        end, _ = search(
+            LocalTarget(stored(lakebase).directory).page_servers, lambda servers: find_commit(servers, int(xid))
+        )
+        commit(latin, OLD_RECORDS.format(xid=xid, oid=oid, position=written(end.lsn)), "DELETE FROM u")
+
+        told = lakebase.command("revert", xid, "--apply", "--skip-conflicts").stdout
+
+        assert rows(latin, "SELECT convert_to(v, 'SQL_ASCII') FROM t ORDER BY 1") == [(b"back",), (b"\xe9",)]
+        assert "    (\\xe8) updated to (x): changed or deleted since\n" in told
+        listed = rows(latin, f"SELECT table_name FROM recovered_{xid}.conflicts ORDER BY 1")
+        assert listed == [("public.other",), ("public.u",)]
+    with superuser(lakebase) as admin:
+        admin.execute("DROP DATABASE latin WITH (FORCE)")
 
 
 def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, app: Connection) -> None:

@@ -12,7 +12,7 @@ from lakebase_testing.waiting import wait_for
 
 ROLES = "FROM pg_roles WHERE rolname ~ '^lakebase_undo'"
 WAITS = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)"
-PARAMETERS = {"max_prepared_transactions": "1"}
+PARAMETERS = {"max_prepared_transactions": "1", "wal_level": "logical"}
 # `guard` fails in a session that a superuser has opened, whatever its role is now. Being immutable, it runs in the planner.
 GUARD = """
 CREATE FUNCTION guard() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN

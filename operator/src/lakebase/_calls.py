@@ -22,8 +22,9 @@ from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import FoundBranch, Target, only_lakebase
 from lakebase_operator.cli.verbs import branch
 from lakebase_operator.cli.verbs.branch_diff import schema_diff
+from lakebase_operator.cli.verbs.undo.outcome import Outcome, why_not_applied
 from lakebase_operator.cli.verbs.undo.recover import recover
-from lakebase_operator.cli.verbs.undo.revert import Outcome, take_back, why_not_applied
+from lakebase_operator.cli.verbs.undo.revert import take_back
 from lakebase_operator.naming import ANNOTATION_IDENTITY, check_cluster_name
 from lakebase_operator.platform.local.invocation import FROM_PYTHON
 from lakebase_operator.postgres.login import Login

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
     from lakebase._calls import Calls, Named
-    from lakebase_operator.cli.verbs.undo.revert import Outcome
+    from lakebase_operator.cli.verbs.undo.outcome import Outcome
 
 TIMEOUT_SECONDS = 600.0
 

@@ -5,7 +5,7 @@ of them sees at the same place, whatever wrote them: a statement, a cascade or a
 transaction's WAL names are read (`written.py`). Where that would be slower or the WAL is gone, the visibility map names them: a
 block with such a row cannot be all-visible at that moment. A table that got a new file, as by TRUNCATE, is compared whole.
 
-The search covers the tables of all owners, so none of their code may run. See `_open_reader`.
+The search covers the tables of all owners, so none of their code may run. See `open_reader`.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -24,7 +24,7 @@ _FEW_BLOCKS = 1024
 """So many blocks are read sooner than a segment of WAL."""
 _BLOCK_BYTES = 8192
 _LARGE_OBJECTS = ("pg_largeobject", "pg_largeobject_metadata")
-# TRUNCATE and ANALYZE write to some of these without changing a definition, and `_open_reader` to the others.
+# TRUNCATE and ANALYZE write to some of these without changing a definition, and `open_reader` to the others.
 _CATALOGS = """
 SELECT oid FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND NOT relisshared
   AND relname NOT IN ('pg_class', 'pg_statistic', 'pg_statistic_ext', 'pg_statistic_ext_data')
@@ -121,6 +121,14 @@ class Changes:
               LATERAL (SELECT {columns} FROM ONLY {table.name} t WHERE t.ctid = c.place OFFSET 0) found
         """
 
+    def has_lost_and_gained(self, table: Table) -> tuple[bool, bool]:
+        """Returns whether the transaction removed rows from a table, and whether it added rows. Updates count as neither."""
+        if table.oid in self.replaced:
+            return False, self.after.holds(f"EXISTS (TABLE ONLY {table.name})")
+        counts = f"SELECT count(*), count(*) FILTER (WHERE newest <> place) FROM pg_temp.changed WHERE relation = {table.oid}"
+        (olds, updated), (news, _) = (map(int, it.run(counts)[0].split("|")) for it in (self.before, self.after))
+        return olds > updated, news > updated
+
 
 def find_changes(
     stack: ExitStack,
@@ -131,7 +139,7 @@ def find_changes(
     written: FindBlocks,
 ) -> Changes:
     """stack: closes the sessions. shells: of both branches. parts: picks the subtransactions of `xid` from some ids."""
-    (before, old, defined), (after, new, redefined) = (_open_reader(stack, shell, database) for shell in shells)
+    (before, old, defined), (after, new, redefined) = (open_reader(stack, shell, database) for shell in shells)
     obstacles = [(table, "the transaction dropped the table") for oid, table in old.items() if oid not in new]
     obstacles += [(table, "the transaction created the table") for oid, table in new.items() if oid not in old]
     kept: list[Table] = []
@@ -149,7 +157,9 @@ def find_changes(
     unseen = [table for table in kept if table.is_unlogged or table.kind == "f"]
     stored = [table for table in kept if not table.is_unlogged and table.kind != "f"]
     replaced = frozenset(table.oid for table in stored if table.file != old[table.oid].file)
-    scanned = [table.oid for table in stored if table.oid not in replaced]
+    # A materialized view WITH NO DATA cannot be read. REFRESH would have given it a new file.
+    empty = set(map(int, after.texts("SELECT oid FROM pg_class WHERE NOT relispopulated")))
+    scanned = [table.oid for table in stored if table.oid not in replaced | empty]
     scanned += map(int, after.texts(_CATALOGS))
     _find_places(before, after, xid, _choose_blocks(after, scanned, written))
     oids, overwritten = _keep_own_rows(before, after, xid, parts)
@@ -200,7 +210,7 @@ def _keep_own_rows(
     return {*removed, *(relation for relation, writer in writers if writer in own)}, overwritten
 
 
-def _open_reader(
+def open_reader(
     stack: ExitStack, shell: PrimaryShell, database: str
 ) -> tuple[Session, dict[int, Table], dict[str, str]]:
     """Returns a session that can read all tables, these tables, and the digests of `_DEFINITIONS`.
@@ -222,9 +232,22 @@ def _open_reader(
     return reader, tables, digests
 
 
+def adopt_labels(present: Session, shell: PrimaryShell, database: str) -> None:
+    """Gives a branch's enum values their present labels, so that its rows have the text that they would have today."""
+    if not present.holds("EXISTS (TABLE pg_enum)"):
+        return
+    with connect(shell, database, PAST) as past:
+        past.run("CREATE TEMP TABLE labels (value oid, label name)")
+        copy_rows(present, "SELECT oid, enumlabel FROM pg_enum", past, "pg_temp.labels")
+        # In two steps, since values may have swapped their labels.
+        renamed = "FROM pg_temp.labels WHERE oid = value AND enumlabel <> label"
+        past.run(f"UPDATE pg_enum SET enumlabel = gen_random_uuid()::text {renamed}")
+        past.run(f"UPDATE pg_enum SET enumlabel = label {renamed}")
+
+
 def _digest(session: Session, query: str) -> str:
     rows = "coalesce(string_agg(ROW(t.*)::text, '' ORDER BY ROW(t.*)::text), '')"
-    return session.run(f"SELECT sha256(convert_to({rows}, 'UTF8')) FROM ({query}) AS t")[0]
+    return session.run(f"SELECT sha256(convert_to({rows}, getdatabaseencoding())) FROM ({query}) AS t")[0]
 
 
 def _choose_blocks(after: Session, oids: Sequence[int], written: FindBlocks) -> str:

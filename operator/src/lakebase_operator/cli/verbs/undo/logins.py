@@ -10,6 +10,7 @@ from collections.abc import Collection, Generator, Sequence
 from contextlib import contextmanager
 
 from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.verbs.undo.application import application_settings
 from lakebase_operator.cli.verbs.undo.sessions import OWN_SETTINGS, readable
 from lakebase_operator.cli.verbs.undo.tables import oid_array
 from lakebase_operator.postgres.conninfo import make_conninfo
@@ -58,6 +59,8 @@ class Confined(Session):
     def __init__(self, shell: PrimaryShell, database: Database, role: str) -> None:
         super().__init__(shell, database)
         self.role = role
+        self.settings: dict[str, str] = {}
+        """For each quoted owner, the statements that set what its own logins have."""
         self._has_greeted = True
 
     def send(self, statements: str) -> None:
@@ -92,7 +95,13 @@ def acting_role(owner: str) -> str:
 
 @contextmanager
 def owners_session(
-    shell: PrimaryShell, person: Person, superuser: Session, owners: Sequence[str], *, fires_triggers: bool = True
+    shell: PrimaryShell,
+    person: Person,
+    superuser: Session,
+    owners: Sequence[str],
+    *,
+    fires_triggers: bool = True,
+    trusts_owners: bool = False,
 ) -> Generator[Confined]:
     """Yields a session with the rights of these quoted roles and no others, in the superuser's database."""
     role = _new_name()
@@ -106,6 +115,11 @@ def owners_session(
     rights = f"{' '.join(attributes)} IN ROLE {', '.join(members_of)}"
     try:
         with _log_in(shell, superuser, role, rights, "origin" if fires_triggers else "replica") as session:
+            for owner in owners:
+                oid = acting_role(f"{literal(owner)}::regrole::oid")
+                session.settings[owner] = application_settings(superuser, oid, trusts_owners=trusts_owners)
+                if superuser.holds(f"{oid} = (SELECT datdba FROM pg_database WHERE datname = current_database())"):
+                    session.settings[identifier("pg_database_owner")] = session.settings[owner]
             yield session
     finally:
         try:
@@ -137,8 +151,9 @@ def reserve_branch(past: Session) -> None:
 
 
 def as_owner(session: Session, owner: str, statements: str) -> list[str]:
-    """Returns what statements print whose `current_user` is a quoted role. Resets the settings that they may have changed."""
-    lines = session.run(f"SET ROLE {owner}; {statements}\n; RESET ROLE")
+    """Runs statements as a quoted role with its application's settings, and returns what they print. Resets the settings."""
+    settings = session.settings.get(owner, "") if isinstance(session, Confined) else ""
+    lines = session.run(f"SET ROLE {owner}; {settings}; {statements}\n; RESET ROLE")
     session.run(_RESET)
     return lines
 

@@ -37,16 +37,24 @@ def typed_moment(target: Target, person: Person, at: str | None, before: int | N
 
 @contextmanager
 def past_branches(
-    target: Target, person: Person, moments: Sequence[str], seconds: float, lifetime: str = "6h"
+    target: Target,
+    person: Person,
+    moments: Sequence[str],
+    seconds: float,
+    lifetime: str = "6h",
+    parents: Sequence[Target] = (),
 ) -> Generator[list[Target]]:
-    """Yields a ready branch for each moment, and deletes them: also after an error, Ctrl-C or SIGTERM. Raises: CommandFailed."""
+    """Yields a ready branch for each moment, and deletes them: also after an error, Ctrl-C or SIGTERM. Raises: CommandFailed.
+
+    parents: for each moment, the lakebase or branch whose history has it; by default the target.
+    """
+    parents = parents or [target] * len(moments)
     host = target.named(target.host_name)
     for entry in host.read_status().branches:
         if _NAME.fullmatch(entry.name) and (found := host.branches.find(entry.name)) is not None and found.is_over:
             _delete(host, person, entry.name)
     spec = {
         "cluster": host.name,
-        "parent": None if target.name == host.name else target.name,
         "expiresAfter": lifetime,
         # A vacuum would remove the traces by which `revert` finds a transaction's rows.
         "postgres": {"parameters": {"autovacuum": "off"}},
@@ -55,19 +63,20 @@ def past_branches(
         if threading.current_thread() is threading.main_thread():
             stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
 
-        def declare(moment: str, *statements: str) -> str:
+        def declare(parent: Target, moment: str, *statements: str) -> str:
             name = f"past-{secrets.token_hex(4)}"
             stack.callback(_delete, host, person, name)
-            host.branches.create(branch_manifest(name, {**spec, "at": moment or None, "onCreateSQL": list(statements)}))
+            origin = {"parent": None if parent.name == host.name else parent.name, "at": moment or None}
+            host.branches.create(branch_manifest(name, {**spec, **origin, "onCreateSQL": list(statements)}))
             return name
 
-        names = list(map(declare, moments))
+        names = list(map(declare, parents, moments))
         for index, moment in enumerate(moments):
             await_ready(host.branches, person, names[index], seconds)
             if _has_prepared_transactions(host.named(names[index])):
                 # Their locks would block the reading. A branch with any statement rolls them back, at the cost of a restart.
                 _delete(host, person, names[index])
-                names[index] = declare(moment, "SELECT 1")
+                names[index] = declare(parents[index], moment, "SELECT 1")
         for name in names:
             await_ready(host.branches, person, name, seconds)
         yield [host.named(name) for name in names]

@@ -28,8 +28,11 @@ def connect(shell: PrimaryShell, database: str, side: str) -> Session:
 
 def copy_rows(source: Session, query: str, destination: Session, table: str) -> None:
     """Streams the rows of a query into a table of another session."""
-    destination.write(f"COPY {table} FROM STDIN;\n".encode())
-    source.send(f"COPY ({query}) TO STDOUT")
+    # Both are the same database, whose bytes need not have a form in UTF-8.
+    (name,) = destination.run("SHOW server_encoding")
+    encoding = f"(ENCODING '{name if name.replace('_', '').isalnum() else 'UTF8'}')"
+    destination.write(f"COPY {table} FROM STDIN {encoding};\n".encode())
+    source.send(f"COPY ({query}) TO STDOUT {encoding}")
     for lines in source.stream():
         # No row begins so, but the text of an error could, and psql would take what follows for commands.
         if _END_OF_COPY in b"\n" + lines:
@@ -66,6 +69,17 @@ def revoke_defaults(session: Session, what: str, acl: str, owner: str) -> None:
     """)
     if grantees:
         session.run(f"REVOKE ALL ON {what} FROM {', '.join(grantees)}")
+
+
+def as_hex(text: str) -> str:
+    """Returns the expression by which a text reaches `from_hex`. In an SQL_ASCII database it can have any bytes."""
+    encoding = "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END"
+    return f"encode(convert_to({text}, {encoding}), 'hex')"
+
+
+def from_hex(digits: str) -> str:
+    """Returns the text of `as_hex`, with escapes for bytes that are not UTF-8."""
+    return bytes.fromhex(digits).decode(errors="backslashreplace")
 
 
 def readable(quoted: str) -> str:

@@ -1,20 +1,20 @@
-"""The steps that take a table's rows back, in a temporary table of the live database, and the SQL that carries them out.
+"""The steps that take a table's rows back, in a temporary table of the live database.
 
-A step has the row before the mistake (`was` as text, `old` as a row) and after it (`became`, `new`). Without the first it
-deletes, without the second it inserts, and with both it updates. `is_in_place` says that the mistake updated the first into the
-second; otherwise they merely have the same key. `place` is where the row is now. A step with a `conflict` is left out.
-Read next: `conflicts.py`.
+A step has the row before the mistake (`was` as text, `old` as a row, `was_at` its place in the earlier branch) and after it
+(`became`, `new`, `became_at`). Without the first it deletes, without the second it inserts, and with both it updates.
+`is_in_place` says that the mistake updated the first into the second; otherwise they merely have the same key. `place` is where
+the row is now. A step with a `conflict` is left out. Read next: `writers.py`, `conflicts.py`, `writing.py`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from lakebase_operator.cli.verbs.undo.changes import Changes
-from lakebase_operator.cli.verbs.undo.logins import as_owner
-from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
+from lakebase_operator.cli.verbs.undo.logins import Confined, as_owner
+from lakebase_operator.cli.verbs.undo.sessions import copy_rows
 from lakebase_operator.cli.verbs.undo.tables import Equality, Table, Unique, text_of
 from lakebase_operator.postgres.psql import Session
-from lakebase_operator.user_messages import CommandFailed
 
 
 @dataclass(frozen=True)
@@ -23,8 +23,11 @@ class Steps:
 
     table: Table
     uniques: tuple[Unique, ...]
-    reverted_by: int | None = None
-    """The transaction of an earlier run, of which these steps are the rest."""
+    then: Table
+    """The table just after the mistake."""
+    is_truncated: bool
+    is_rewritten: bool
+    """The mistake copied the rows to a new file, so nothing shows which row it updated into which."""
 
     @property
     def name(self) -> str:
@@ -43,108 +46,93 @@ class Steps:
         return "SHARE ROW EXCLUSIVE" if is_alone else "ROW EXCLUSIVE"
 
 
-def load(live: Session, changes: Changes, then: Table, steps: Steps) -> None:
-    """Copies a table's changed rows from both branches, and pairs them by key. then: the table as the branches have it."""
-    table = steps.table
-    identities = [column.name for column in table.columns if column.is_identity]
-    key = text_of("t", [*steps.key.columns, *identities]) if steps.key else "NULL::text"
+def fetch_rows(live: Session, changes: Changes, steps: Steps) -> None:
+    """Copies a table's changed rows from both branches into `olds` and `news`, and the mistake's IDs into `own`."""
+    key = text_of("t", steps.key.columns) if steps.key else "NULL::text"
     # These serve all tables, since each dropped one would keep its locks until the commit.
     live.run("""
-        CREATE TEMP TABLE IF NOT EXISTS olds (key text COLLATE "C", image text COLLATE "C", newest tid);
+        CREATE TEMP TABLE IF NOT EXISTS olds (key text COLLATE "C", image text COLLATE "C", at tid, writer xid, newest tid);
         CREATE TEMP TABLE IF NOT EXISTS news (LIKE olds);
+        CREATE TEMP TABLE IF NOT EXISTS own (writer xid);
         CREATE INDEX IF NOT EXISTS news_by_place ON pg_temp.news (newest) WHERE newest IS NOT NULL
     """)
+    columns = f"{key} AS key, {steps.table.image('t')} AS image, t.ctid AS at, t.xmin AS writer"
     for branch, images in ((changes.before, "pg_temp.olds"), (changes.after, "pg_temp.news")):
-        copy_rows(branch, changes.rows(then, f"{key} AS key, {table.image('t')} AS image"), live, images)
+        copy_rows(branch, changes.rows(steps.then, columns), live, images)
+    live.run("""
+        INSERT INTO pg_temp.own SELECT DISTINCT writer FROM pg_temp.news;
+        ANALYZE pg_temp.own, pg_temp.olds (key, at, newest), pg_temp.news (key, at, newest)
+    """)
 
-    def moved(images: str, others: str) -> str:
-        updated = f"SELECT FROM pg_temp.{others} o WHERE o.newest = i.newest AND o.key = i.key"
-        return f"SELECT key, image FROM pg_temp.{images} i WHERE NOT EXISTS ({updated})"
+
+def pair_rows(live: Confined, steps: Steps) -> None:
+    """Creates the table of steps from `olds` and `news`. A row that its table's types no longer accept has a conflict."""
+    table = steps.table
+
+    def unpaired(images: str, others: str) -> str:
+        updated = f"SELECT FROM pg_temp.{others} o WHERE o.newest = i.newest"
+        return numbered(f"(SELECT key, image, at FROM pg_temp.{images} i WHERE NOT EXISTS ({updated}))")
 
     def only(rows: str, others: str) -> str:
-        rest = f"TABLE {rows} EXCEPT ALL TABLE {others}"
-        return f"(SELECT *, row_number() OVER (PARTITION BY key) AS n FROM ({rest}) AS rest)"
+        twin = f"SELECT FROM {others} o WHERE o.image = i.image AND o.copy = i.copy"
+        return f"(SELECT *, row_number() OVER (PARTITION BY key) AS n FROM {rows} i WHERE NOT EXISTS ({twin}))"
 
-    live.run("ANALYZE pg_temp.olds (key, newest), pg_temp.news (key, newest)")
     # A hash join would shuffle the rows, and each later pass would then read and write each block of the table many times.
-    pairs = f"""
-        WITH gone AS ({moved("olds", "news")}), come AS ({moved("news", "olds")})
-        SELECT o.image AS was, n.image AS became, true AS is_in_place, newest AS place
-          FROM pg_temp.olds o, LATERAL (SELECT image FROM pg_temp.news WHERE newest = o.newest AND key = o.key OFFSET 0) n
-          WHERE o.image <> n.image
-        UNION ALL SELECT o.image, n.image, false, NULL
-          FROM {only("gone", "come")} o FULL JOIN {only("come", "gone")} n ON o.key = n.key AND o.n = n.n
-    """
-    load_pairs(live, steps, pairs)
-    live.run("TRUNCATE pg_temp.olds, pg_temp.news")
-
-
-def load_pairs(live: Session, steps: Steps, pairs: str) -> None:
-    """Creates the table of steps from a query for `was`, `became`, `is_in_place` and the likely `place`."""
-    table = steps.table
     live.run(f"""
-        CREATE OR REPLACE TEMP VIEW pairs AS SELECT was COLLATE "C", became COLLATE "C", is_in_place, place FROM ({pairs}) AS p;
+        CREATE OR REPLACE TEMP VIEW pairs AS
+          WITH gone AS {unpaired("olds", "news")}, come AS {unpaired("news", "olds")}
+          SELECT o.image AS was, n.image AS became, o.at AS was_at, n.at AS became_at, true AS is_in_place
+            FROM pg_temp.olds o, LATERAL (SELECT image, at FROM pg_temp.news WHERE newest = o.newest OFFSET 0) n
+            WHERE o.image <> n.image
+          UNION ALL SELECT o.image, n.image, o.at, n.at, false
+            FROM {only("gone", "come")} o FULL JOIN {only("come", "gone")} n ON o.key = n.key AND o.n = n.n;
         CREATE TABLE {steps.name} (
-          id bigint, was text, became text, is_in_place bool, place tid, old {table.name}, new {table.name}, conflict text);
+          id bigint, was text COLLATE "C", became text COLLATE "C", was_at tid, became_at tid, is_in_place bool, place tid,
+          old {table.name}, new {table.name}, conflict text);
         GRANT SELECT ON pg_temp.pairs TO {table.owner}; GRANT SELECT, INSERT ON {steps.name} TO {table.owner}
     """)
     # Reading a value runs the checks of its domain.
-    rows = f"SELECT row_number() OVER (), *, was::{table.name}, became::{table.name} FROM pg_temp.pairs"
-    as_owner(live, table.owner, f"INSERT INTO {steps.name} {rows}")
+    (row_type,) = live.texts(f"SELECT quote_literal(reltype::regtype) FROM pg_class WHERE oid = {table.oid}")
+    as_owner(
+        live,
+        table.owner,
+        f"""
+        SET enable_nestloop = off;
+        INSERT INTO {steps.name}
+        SELECT row_number() OVER (), was, became, was_at, became_at, is_in_place, became_at,
+          CASE WHEN invalid IS NULL THEN was::{table.name} END, CASE WHEN invalid IS NULL THEN became::{table.name} END,
+          'a column''s type no longer accepts its value: ' || (pg_input_error_info(invalid, {row_type})).message
+        FROM (
+          SELECT *, CASE WHEN NOT pg_input_is_valid(was, {row_type}) THEN was
+            WHEN NOT pg_input_is_valid(became, {row_type}) THEN became END AS invalid
+          FROM pg_temp.pairs OFFSET 0
+        ) AS checked;
+        RESET enable_nestloop
+        """,
+    )
     # The second index saves most checks a scan of all steps.
     live.run(f"""
         CREATE INDEX ON {steps.name} (place) WHERE place IS NOT NULL;
         CREATE INDEX ON {steps.name} (id) WHERE NOT is_in_place OR conflict IS NOT NULL OR place IS NULL;
-        ANALYZE {steps.name} (id, is_in_place, place, conflict)
+        ANALYZE {steps.name} (id, is_in_place, place, conflict, was_at, became_at);
+        TRUNCATE pg_temp.olds, pg_temp.news
     """)
 
 
-def carry_out(live: Session, steps: Steps) -> None:
-    """Writes the rows of the steps without a conflict. Raises: CommandFailed unless each is then as it was."""
-    table, wanted = steps.table, f"{steps.name} s WHERE s.conflict IS NULL"
-    stored = [column for column in table.columns if not column.is_generated]
-    settings = ", ".join(f"{column.name} = (s.old).{column.name}" for column in stored if not column.is_identity)
-    names = f"({', '.join(column.name for column in stored)}) OVERRIDING SYSTEM VALUE" if stored else ""
-    values = ", ".join(f"(s.old).{column.name}" for column in stored)
-    # In this order, a unique value is given up before another row takes it.
-    here, image = "AND t.ctid = s.place", table.image("t")
-    deletes, updates, inserts = (
-        f"{wanted} AND {kind}"
-        for kind in (
-            "NOT s.is_in_place AND s.was IS NULL",
-            "s.was <> s.became",
-            "NOT s.is_in_place AND s.became IS NULL",
-        )
-    )
-    # Each statement, and the query for the number of steps that it has not carried out.
-    statements = (
-        (deletes, f"DELETE FROM ONLY {table.name} t USING {deletes} {here} RETURNING true", _uncounted(deletes)),
-        (
-            updates,
-            f"UPDATE ONLY {table.name} t SET {settings} FROM {updates} {here} RETURNING {image} = s.was",
-            _uncounted(updates),
-        ),
-        (
-            inserts,
-            f"INSERT INTO {table.name} AS t {names} SELECT {values} FROM {inserts} RETURNING {image}",
-            f'SELECT count(*) FROM (SELECT s.was COLLATE "C" FROM {inserts} EXCEPT ALL TABLE written) AS missing',
-        ),
-    )
-    # Other joins would read the whole table, and spill the wide steps to disk.
-    live.run("SET enable_hashjoin = off; SET enable_mergejoin = off")
-    for rows, statement, count in statements:
-        if not live.holds(f"EXISTS (SELECT FROM {rows})"):
-            continue
-        if missing := int(as_owner(live, table.owner, f"WITH written (result) AS ({statement}) {count}")[0]):
-            raise CommandFailed(
-                f"{readable(table.name)}: {missing:,} rows would not get their exact earlier values, for example because "
-                "a generated column now computes other values: skip the table with --except"
-            )
-    live.run("RESET enable_hashjoin; RESET enable_mergejoin")
+def numbered(rows: str) -> str:
+    """Returns a subquery that gives the rows with the same `image` different numbers, in the column `copy`."""
+    return f"(SELECT *, row_number() OVER (PARTITION BY image) AS copy FROM {rows} AS unnumbered)"
 
 
-def _uncounted(rows: str) -> str:
-    return f"SELECT (SELECT count(*) FROM {rows}) - count(*) FROM written WHERE result"
+@contextmanager
+def linear_joins(live: Session) -> Generator[None]:
+    """Forbids nested loops, which a wrong estimate of the steps would make quadratic.
+
+    A subquery with OFFSET 0 is still run for each row, which is how the statements ask for lookups in an index.
+    """
+    live.run("SET enable_nestloop = off")
+    yield
+    live.run("RESET enable_nestloop")
 
 
 def equal(

@@ -5,6 +5,17 @@ from dataclasses import dataclass
 
 from lakebase_operator.postgres.psql import Session
 
+# The indexes of the table `leaf` that begin with the columns of the foreign key `c`, and can compare them as the key does.
+_INDEX_ON_KEY = """
+SELECT FROM pg_index, pg_attribute indexed, pg_attribute declared, pg_opclass o,
+  unnest(indkey::int2[], indclass::oid[], indcollation::oid[]) WITH ORDINALITY AS k (number, class, sort, place)
+WHERE indrelid = leaf.oid AND indisvalid AND indpred IS NULL AND place <= cardinality(c.conkey)
+  AND (indexed.attrelid, indexed.attnum, indexed.attcollation) = (indrelid, number, sort)
+  AND (declared.attrelid, declared.attname) = (c.conrelid, indexed.attname) AND declared.attnum = ANY (c.conkey)
+  AND o.oid = class AND opcdefault AND opcmethod = (SELECT oid FROM pg_am WHERE amname = 'btree')
+GROUP BY indexrelid HAVING count(DISTINCT number) = cardinality(c.conkey)
+"""
+
 
 @dataclass(frozen=True)
 class Column:
@@ -17,6 +28,8 @@ class Column:
     is_generated: bool
     is_identity: bool
     """GENERATED ALWAYS AS IDENTITY, which no UPDATE can set."""
+    cast: str
+    """What keeps a value's exact text: the output function of `xml` drops the declaration, but a cast to `text` does not."""
 
 
 @dataclass(frozen=True)
@@ -36,7 +49,7 @@ class Table:
 
     def image(self, row: str) -> str:
         """Returns the expression for a row as text. Every type has a text form, but not every type has equality."""
-        return text_of(row, [column.name for column in self.columns])
+        return text_of(row, [f"{column.name}{column.cast}" for column in self.columns])
 
 
 @dataclass(frozen=True)
@@ -75,16 +88,23 @@ class ForeignKey:
     parent_columns: tuple[str, ...]
     operators: tuple[Equality, ...]
     """Each takes the parent's value on the left."""
+    is_indexed: bool
+    """An index finds the rows that refer to a parent, in every partition."""
 
 
 def read_tables(session: Session) -> dict[int, Table]:
     """Returns the users' tables by OID, without temporary ones."""
     query = """
+        WITH RECURSIVE casts (type, suffix) AS (
+          VALUES ('xml'::regtype::oid, '::text'), ('xml[]'::regtype::oid, '::text[]')
+          UNION SELECT oid, suffix FROM pg_type JOIN casts ON typbasetype = type
+        )
         SELECT c.oid::int8, c.oid::regclass::text AS name, relkind AS kind, relowner::regrole::text AS owner,
           relfilenode::int8 AS file, coalesce(pg_partition_root(c.oid)::oid, c.oid)::int8 AS root,
           relpersistence = 'u' AS is_unlogged,
           ARRAY(SELECT jsonb_build_object('name', quote_ident(attname), 'type', format_type(atttypid, atttypmod),
-                  'number', attnum, 'is_generated', attgenerated <> '', 'is_identity', attidentity = 'a')
+                  'number', attnum, 'is_generated', attgenerated <> '', 'is_identity', attidentity = 'a',
+                  'cast', coalesce((SELECT suffix FROM casts WHERE type = atttypid), ''))
                 FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) AS columns
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
         WHERE relkind IN ('r', 'p', 'm', 'f') AND relpersistence <> 't' AND c.oid >= 16384
@@ -128,7 +148,12 @@ def read_foreign_keys(session: Session, oids: Sequence[int]) -> list[ForeignKey]
                   FROM unnest(conpfeqop, confkey, conkey) WITH ORDINALITY AS k (equal, parent, child, place),
                     pg_attribute p, pg_attribute f
                   WHERE (p.attrelid, p.attnum, f.attrelid, f.attnum) = (confrelid, parent, conrelid, child) ORDER BY place)
-              AS operators
+              AS operators,
+            NOT EXISTS (
+              SELECT FROM pg_class leaf
+              WHERE leaf.oid IN (SELECT conrelid UNION SELECT relid FROM pg_partition_tree(conrelid)) AND relkind = 'r'
+                AND NOT EXISTS ({_INDEX_ON_KEY})
+            ) AS is_indexed
           FROM pg_constraint c WHERE contype = 'f' AND conparentid = 0 AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
           ORDER BY oid
         ) AS keys WHERE child_tables || parent_tables && {oid_array(oids)}::int8[]

@@ -1,0 +1,178 @@
+"""Writes the rows of the steps, and finds out which of them PostgreSQL refuses, and why.
+
+All rows of a table are written by one statement. If that fails, they are split into ever smaller parts, until each row that fails
+stands alone. So every constraint is judged by PostgreSQL itself, whatever its kind.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from lakebase_operator.cli.verbs.undo.conflicts import Refusal
+from lakebase_operator.cli.verbs.undo.logins import Confined, as_owner
+from lakebase_operator.cli.verbs.undo.sessions import as_hex, from_hex
+from lakebase_operator.cli.verbs.undo.steps import Steps
+from lakebase_operator.cli.verbs.undo.tables import text_of
+from lakebase_operator.postgres.psql import Session, literal
+
+_PARTS = 32
+"""A statement that fails is repeated in so many parts. Each level of splitting can write all rows once more in vain."""
+_TAKEN = ("23505", "23P01")
+"""`unique_violation` and `exclusion_violation`, which another order of the rows may avoid."""
+# `statement` takes the places of some steps. It returns how many rows it has written exactly, and its transaction's ID.
+_ATTEMPT = f"""
+CREATE FUNCTION pg_temp.attempt(
+  statement text, places tid[], splits bool, OUT step tid, OUT writer text, OUT code text, OUT message text
+) RETURNS SETOF record LANGUAGE plpgsql STRICT AS $$
+DECLARE exact int8; size int := (cardinality(places) + {_PARTS - 1}) / {_PARTS};
+BEGIN
+  BEGIN
+    EXECUTE statement INTO exact, writer USING places;
+    IF exact <> cardinality(places) THEN RAISE 'a generated column would not get its earlier value'; END IF;
+    RETURN NEXT;
+    RETURN;
+  EXCEPTION WHEN integrity_constraint_violation OR data_exception OR plpgsql_error OR program_limit_exceeded THEN
+    writer := NULL; code := SQLSTATE; message := SQLERRM;
+  END;
+  IF splits AND cardinality(places) > 1 THEN
+    FOR low IN 1 .. cardinality(places) BY size LOOP
+      RETURN QUERY SELECT * FROM pg_temp.attempt(statement, places[low : low + size - 1], true);
+    END LOOP;
+  ELSE
+    RETURN QUERY SELECT unnest(places), writer, code, message;
+  END IF;
+END $$;
+GRANT EXECUTE ON FUNCTION pg_temp.attempt TO PUBLIC
+"""
+
+
+@dataclass
+class Written:
+    """The result of writing one table's rows."""
+
+    writers: list[int] = field(default_factory=list[int])
+    """The subtransactions that have written rows."""
+    refusals: list[Refusal] = field(default_factory=list[Refusal])
+    """If there are any, the writing must be rolled back."""
+    has_reinserted: bool = False
+    """Some rows were deleted and inserted again, because no UPDATE could restore them."""
+
+
+@dataclass(frozen=True)
+class _Failure:
+    code: str
+    message: str
+    ids: tuple[int, ...]
+
+
+def prepare_writing(live: Session) -> None:
+    """Creates the function that `carry_out` needs."""
+    live.run(_ATTEMPT)
+
+
+def carry_out(live: Confined, steps: Steps, *, reinserts: bool) -> Written:
+    """Writes the rows of the steps without a conflict. Raises: CommandFailed for an error that is not about one row.
+
+    reinserts: rows that hold each other's unique values, so that no order of updates works.
+    """
+    delete, update, insert = _statements(steps)
+    written = Written()
+
+    def attempt(statement: str, condition: str, order: str = "id", *, splits: bool = True) -> list[_Failure]:
+        writers, failures = _attempt(live, steps, statement, condition, order, splits=splits)
+        written.writers += writers
+        return failures
+
+    identities = [column.name for column in steps.table.columns if column.is_identity]
+    is_update, keeps_identity = "s.was IS NOT NULL AND s.became IS NOT NULL", _same("(s.old)", "(s.new)", identities)
+    # Other plans would read the whole table, spill the wide steps to disk, or change the order of the rows.
+    live.run(
+        "SET enable_hashjoin = off; SET enable_mergejoin = off; SET enable_seqscan = off; SET enable_material = off"
+    )
+    # In this order, a unique value is given up before another row takes it.
+    failures = attempt(delete, "NOT s.is_in_place AND s.was IS NULL")
+    stuck = attempt(update, f"{is_update} AND {keeps_identity}", splits=False)
+    # The mistake most likely wrote its rows in their order in the table, so the reverse order passes the same constraints.
+    stuck = stuck and attempt(update, _among(stuck), "id DESC")
+    if not reinserts:
+        stuck = stuck and attempt(update, _among(stuck))
+    blocked = [it for it in stuck if reinserts and it.code in _TAKEN]
+    failures += [it for it in stuck if it not in blocked]
+    renewed = f"({_among(blocked)} OR {is_update} AND NOT {keeps_identity})"
+    if (blocked or identities) and live.holds(
+        f"EXISTS (SELECT FROM {steps.name} s WHERE conflict IS NULL AND {renewed})"
+    ):
+        written.has_reinserted = True
+        failures += attempt(delete, renewed) or attempt(insert, renewed)
+    failures += attempt(insert, "NOT s.is_in_place AND s.became IS NULL")
+    live.run("RESET enable_hashjoin; RESET enable_mergejoin; RESET enable_seqscan; RESET enable_material")
+    written.refusals = [Refusal(steps, from_hex(it.message), it.ids) for it in failures]
+    return written
+
+
+def _statements(steps: Steps) -> tuple[str, str, str]:
+    """Returns the statements of `_ATTEMPT` that delete, update and insert."""
+    table = steps.table
+    step = f"SELECT * FROM {steps.name} WHERE ctid = wanted OFFSET 0"
+    rows = f"(SELECT step.* FROM unnest($1) AS wanted, LATERAL ({step}) step OFFSET 0) s"
+    stored = [column for column in table.columns if not column.is_generated]
+    generated = [column.name for column in table.columns if column.is_generated]
+    # Only what the mistake changed is set, because the text of a value does not always give back the same bytes.
+    settings = ", ".join(
+        f"{it.name} = CASE WHEN {_same('(s.old)', '(s.new)', [it.name])} THEN t.{it.name} ELSE (s.old).{it.name} END"
+        for it in stored
+        if not it.is_identity
+    )
+    names = f"({', '.join(column.name for column in stored)}) OVERRIDING SYSTEM VALUE" if stored else ""
+    values = ", ".join(f"(s.old).{column.name}" for column in stored)
+    is_exact = f"{text_of('t', generated)} = {text_of('(s.old)', generated)}" if generated else "true"
+    counted = "SELECT count(*) FILTER (WHERE result), min(writer) FROM written"
+    inserted = ("true", counted)
+    if generated:
+        exact = f"SELECT result FROM written INTERSECT ALL SELECT {table.image('(s.old)')} FROM {rows}"
+        inserted = (table.image("t"), f"SELECT (SELECT count(*) FROM ({exact})), min(writer) FROM written")
+
+    def statement(writing: str, result: str, query: str) -> str:
+        return f"WITH written (writer, result) AS ({writing} RETURNING t.xmin::text, {result}) {query}"
+
+    return (
+        statement(
+            f"DELETE FROM ONLY {table.name} t USING {rows} WHERE t.ctid = s.place",
+            "true",
+            "SELECT count(*), NULL FROM written",
+        ),
+        statement(f"UPDATE ONLY {table.name} t SET {settings} FROM {rows} WHERE t.ctid = s.place", is_exact, counted),
+        statement(f"INSERT INTO {table.name} AS t {names} SELECT {values} FROM {rows}", *inserted),
+    )
+
+
+def _attempt(
+    live: Confined, steps: Steps, statement: str, condition: str, order: str, *, splits: bool
+) -> tuple[list[int], list[_Failure]]:
+    """Runs a statement for the steps `s` that meet a condition. Returns the IDs that have written rows, and the failures."""
+    wanted = f"FROM {steps.name} s WHERE s.conflict IS NULL AND {condition}"
+    if not live.holds(f"EXISTS (SELECT {wanted})"):
+        return [], []
+    query = f"""
+        SELECT code, {as_hex("message")},
+          string_agg(coalesce(writer, (SELECT id::text FROM {steps.name} WHERE ctid = step)), ',')
+        FROM pg_temp.attempt({literal(statement)}, (SELECT array_agg(s.ctid ORDER BY {order}) {wanted}), {splits})
+        GROUP BY code, message
+    """
+    writers, failures = list[int](), list[_Failure]()
+    for code, message, listed in (line.split("|") for line in as_owner(live, steps.table.owner, query)):
+        numbers = tuple(int(each) for each in listed.split(",") if each)
+        if code:
+            failures.append(_Failure(code, message, numbers))
+        else:
+            writers += numbers
+    return writers, failures
+
+
+def _among(failures: Sequence[_Failure]) -> str:
+    return f"s.id = ANY ('{{{','.join(str(each) for it in failures for each in it.ids)}}}'::int8[])"
+
+
+def _same(one: str, other: str, columns: Sequence[str]) -> str:
+    """Returns the condition that columns of two rows have the same bytes, which can be asked for every type."""
+    left, right = (", ".join(f"{row}.{column}" for column in columns) for row in (one, other))
+    return f"record_image_eq(ROW({left}), ROW({right}))" if columns else "true"
