@@ -188,10 +188,11 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
 
     The rehearsal's branch must take nothing from the publisher. A repeat would stop the subscription at the key.
     Regressions: searches missed rows, and nothing said so. After the undo, the consumer skipped every change without an error.
-    A tenant's settings made the upgrade fail.
+    A tenant's settings made the upgrade fail. Old entries of the manifest dropped a later database, and locked a role.
     """
     lake = tmp_path / "lake"
     lakebase.change(pooler={}, lakehouse={"to": {"url": lake.as_uri()}, "tables": ["public.mirrored"]})
+    lakebase.change(roles=[{"name": "visitor"}], databases=[{"name": "texts", "ensure": "absent"}])
     lakebase.change_compute(replicas=1)
     lakebase.up()
     lakebase.command("up", "-f", str(EXAMPLES / "database.yaml"))
@@ -202,7 +203,7 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
     with lakebase.connect() as connection, as_superuser(lakebase) as superuser:
         connection.execute("truncate acknowledged; create table mirrored as select generate_series(1, 100) id")
         superuser.execute("alter role app replication")
-        superuser.execute("create role visitor login password 'secret'")
+        superuser.execute("alter role visitor login password 'secret'")
         superuser.execute("alter system set work_mem = '7MB'")
         superuser.execute("vacuum full pg_class")
         superuser.execute("select pg_create_logical_replication_slot('feed', 'test_decoding')")

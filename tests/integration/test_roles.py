@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import cast
 
 import psycopg
 import pytest
@@ -13,10 +14,12 @@ from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.roles_model import Entry, PoolerRole, RotatedRole
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.postgres.declare.declared_entries import declare_entries
+from lakebase_testing.entries import declaring
 from lakebase_testing.environment import scratch
 from lakebase_testing.examples import EXAMPLES, example_field
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import StockServer, base_backup
+from lakebase_testing.random_changes import run_sql
 from lakebase_testing.waiting import wait_for
 
 Rows = list[tuple[object, ...]]
@@ -32,7 +35,9 @@ class Scene:
 
     def apply(self, *entries: Entry) -> Mapping[str, str]:
         """Applies the entries, and returns their problems."""
-        return asyncio.run(declare_entries(self.server.dsn(), entries, RolePasswords(self.files.parent).read)).problems
+        return asyncio.run(
+            declare_entries(self.server.dsn(), declaring(*entries), RolePasswords(self.files.parent).read)
+        ).problems
 
     def sql(self, statements: str, database: str = "postgres") -> Rows:
         """Runs statements as the superuser."""
@@ -273,12 +278,19 @@ def test_only_the_pooler_gets_verifiers_and_only_of_roles_that_may_log_in(scene:
 def test_a_lakebase_follows_manifest_and_password_file_also_over_a_restore() -> None:
     """`up` and `restore` return when the entries are in force. The lakebase's password does not open a branch.
 
-    The same goes for a Database.
+    The same goes for a Database. Regression: a restore and its undo carried out the entries from before their moment again, and
+    so dropped a later database of that name, and unlocked a role.
     """
-    with LocalLakebase() as lakebase:
+    trainee, reports = {"name": "trainee", "login": True}, {"name": "reports", "ensure": "absent"}
+    later = "SELECT rolcanlogin FROM pg_roles WHERE rolname = 'trainee'"
+    with LocalLakebase(up=False) as lakebase:
+        lakebase.change(roles=[trainee], databases=[reports])
+        lakebase.up()
+        run_sql(lakebase, "postgres", "CREATE DATABASE reports", "ALTER ROLE trainee NOLOGIN")
         with lakebase.connect() as connection:
             [(before,)] = connection.execute("SELECT pg_current_wal_flush_lsn()::text").fetchall()
-        lakebase.change(**{name: example_field("roles.yaml", name) for name in ("roles", "databases")})
+        roles, databases = (cast("list[object]", example_field("roles.yaml", name)) for name in ("roles", "databases"))
+        lakebase.change(roles=[*roles, trainee], databases=[*databases, reports])
         assert "shop-password does not exist, so it is created with a random password" in lakebase.up().stdout
         dsn, file = lakebase.dsn(), lakebase.directory.secrets / "roles" / "shop-password"
         assert admits(dsn, "shop", file.read_text().strip())
@@ -308,6 +320,9 @@ def test_a_lakebase_follows_manifest_and_password_file_also_over_a_restore() -> 
             connection.execute("CREATE TABLE orders.t AS SELECT similarity('a', 'b')")
         lakebase.settled()
         assert lakebase.condition("RolesApplied") == "True/Applied"
+        assert run_sql(lakebase, "reports", later) == [(False,)]
+        lakebase.undo()
+        assert run_sql(lakebase, "reports", later) == [(False,)]
 
         lakebase.change(roles=[{"name": "shop", "login": True, "passwordSecret": {"name": "shop-pasword"}}])
         assert "correct the name" in lakebase.up(check=False).stderr

@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from lakebase_operator.postgres.connection import session
 from lakebase_operator.postgres.declare.declared_entries import declare_entries
 from lakebase_operator.postgres.scram_verifiers import has_other_password
 from lakebase_operator.resources.source_logins import logins_statement
+from lakebase_testing.entries import declaring
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
 
@@ -46,7 +48,7 @@ def test_outdated_logins_are_found_and_replace_no_password(server: StockServer, 
     with session(server.dsn(), "postgres") as connection:
         connection.execute("CREATE ROLE app PASSWORD 'secret'; CREATE ROLE lakebase_operator")
         entries = (*SPEC.roles, AuthorityNote(Ensure.PRESENT, "ab12"))
-        assert not asyncio.run(declare_entries(server.dsn(), entries, files.read)).problems
+        assert not asyncio.run(declare_entries(server.dsn(), declaring(*entries), files.read)).problems
         connection.execute(("SET ROLE app -- the end" + logins_statement(SPEC, str(report))).encode())
         assert compare({"app": "secret"}, "ab12") == LoginsReply()
 
@@ -55,7 +57,8 @@ def test_outdated_logins_are_found_and_replace_no_password(server: StockServer, 
         (tmp_path / "roles" / "clerk").unlink()
         assert compare({}, "cd34") == LoginsReply(("app", "clerk"), (ODD,), has_other_authority=True)
 
-        problems = asyncio.run(declare_entries(server.dsn(), SPEC.roles, files.read, keeps_passwords={ODD})).problems
+        step = replace(declaring(*SPEC.roles), keeps_passwords=frozenset({ODD}))
+        problems = asyncio.run(declare_entries(server.dsn(), step, files.read)).problems
         assert (list(problems), has_other_password(connection, ODD, present)) == ([f"role {ODD}"], False)
 
 

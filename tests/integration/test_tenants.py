@@ -12,6 +12,7 @@ from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.plan.roles_model import Entry, Tenant, TenantLogins, label
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.postgres.declare.declared_entries import declare_entries
+from lakebase_testing.entries import declaring
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
 
@@ -37,7 +38,9 @@ def tenant(namespace: str, name: str) -> Tenant:
 def apply(server: StockServer, *entries: Entry) -> Mapping[str, str]:
     """Applies the entries, and returns their problems. A tenant's password is its namespace."""
     passwords = {label(it): it.namespace for it in entries if isinstance(it, Tenant)}
-    return asyncio.run(declare_entries(server.dsn(), entries, RolePasswords(server.data).read, passwords)).problems
+    return asyncio.run(
+        declare_entries(server.dsn(), declaring(*entries), RolePasswords(server.data).read, passwords)
+    ).problems
 
 
 def connect(server: StockServer, who: Tenant, database: str = "", options: str = "") -> Connection:
@@ -180,6 +183,6 @@ def test_a_verifier_is_refused_as_a_password(server: StockServer) -> None:
     who, key = tenant("i", "hashed"), "A" * 43 + "="
     passwords = {label(who): f"SCRAM-SHA-256$4096:AAAA${key}:{key}"}
 
-    reply = asyncio.run(declare_entries(server.dsn(), [who], RolePasswords(server.data).read, passwords))
+    reply = asyncio.run(declare_entries(server.dsn(), declaring(who), RolePasswords(server.data).read, passwords))
 
     assert "write the password itself" in reply.problems[label(who)]

@@ -285,7 +285,7 @@ class ClusterSpec(Model):
         ),
     )
     roles: DeclaredRoles = ()
-    """PostgreSQL roles. An entry is applied when it or its Secret changes, and after a restore."""
+    """PostgreSQL roles. An entry is applied when it or its Secret changes, and after a restore to before that."""
     databases: DeclaredDatabases = ()
     """Databases besides that of `bootstrap`, which may have an entry, too."""
     tenants: Tenants | None = Field(default=None, exclude_if=lambda value: value is None)

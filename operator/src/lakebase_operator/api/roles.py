@@ -187,6 +187,19 @@ DeclaredRoles = Annotated[tuple[DeclaredRole, ...], _LIST, AfterValidator(_disti
 DeclaredDatabases = Annotated[tuple[DeclaredDatabase, ...], _LIST, AfterValidator(_distinct)]
 
 
+class Inheritance(StrEnum):
+    """What is known of an entry that the manifest had when a state began with existing data."""
+
+    KEPT = "kept"
+    """The data continues that of another lakebase or major version, so the entry changes nothing."""
+    DONE = "done"
+    """It was carried out in this data."""
+    RECENT = "recent"
+    """It was carried out in this data only if the database's own record says so."""
+    FOUND = "found"
+    """It may also have been carried out by a release that kept no such record."""
+
+
 class EntryRecord(OperatorModel):
     """What became of a declared role or database."""
 
@@ -195,13 +208,21 @@ class EntryRecord(OperatorModel):
     digest: str = ""
     """Digest of the entry that was applied last. Empty while a change is being applied."""
     attributes_digest: str = ""
-    """Digest of a role's entry without `passwordSecret`, if all that was applied. While it fits, only the password is set."""
+    """Digest of a role's entry without `passwordSecret`, or of a drop, if all that was applied. While it fits, only the password
+    is set.
+    """
     generation: int = 0
     """The generation of the spec at the last failed attempt. A later one brings another attempt at once."""
     password_version: str = ""
     """The version of the Secret or file that was applied last. It is not derived from the password."""
     keeps_password: bool = Field(default=False, exclude_if=lambda value: not value)
     """A promotion has found this version unconfirmed, so it does not replace the password that the role has."""
+    inherited: Inheritance | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Set until the entry is in force, or is changed."""
+    inherited_form: str = Field(default="", exclude_if=lambda value: not value)
+    """Digest of the entry that was inherited."""
+    is_recent: bool = Field(default=False, exclude_if=lambda value: not value)
+    """It was applied by a release that records that in the database."""
     problem: str = ""
     failures: int = 0
     """Failed attempts in a row."""

@@ -1,12 +1,13 @@
 """The step that applies declared roles and databases, and its answer. Read next: `roles.py`."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
+from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure, Inheritance
 from lakebase_operator.api.status import Identity
 from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE
+from lakebase_operator.resources.member_manifest import digest
 
 NAME_TAKEN = "NameTaken"
 LIMIT_REACHED = "LimitReached"
@@ -94,6 +95,10 @@ class DeclareRoles:
     """By `label`: the versions that were observed. The platform reads these passwords or newer ones."""
     keeps_passwords: frozenset[str] = frozenset()
     """Names of roles. If one of them has another password than the declared one, that stays, and is the entry's problem."""
+    inherited: Mapping[str, Inheritance] = field(default_factory=dict[str, Inheritance])
+    """By `label`: the entries that are older than this state, and so are applied at most in part."""
+    in_force: tuple[Entry, ...] = ()
+    """Entries that were carried out earlier. An earlier release has not noted that in the database."""
 
 
 @dataclass(frozen=True)
@@ -120,9 +125,25 @@ def label(entry: Entry) -> str:
     return f"{'database' if isinstance(entry, DeclaredDatabase) else 'role'} {entry.name}"
 
 
+def form_of(entry: Entry) -> str:
+    """A digest of what the entry asks of PostgreSQL, apart from a password; empty for the operator's own entries."""
+    if isinstance(entry, Tenant):
+        return digest(entry.name, str(entry.connection_limit))
+    if not isinstance(entry, DeclaredRole | DeclaredDatabase):
+        return ""
+    if entry.ensure is Ensure.ABSENT:
+        return str(entry.ensure)
+    return digest(entry.model_dump_json(exclude_defaults=True, exclude={"password_secret", "client_certificate"}))
+
+
+def is_tenant(entry_label: str) -> bool:
+    """Whether the entry is that of one Database resource."""
+    return entry_label.startswith(_TENANT)
+
+
 def is_tenancy(entry_label: str) -> bool:
     """Whether the entry comes from Database resources, and not from the lakebase's manifest."""
-    return entry_label.startswith(_TENANT) or entry_label == _TENANT_LOGINS
+    return is_tenant(entry_label) or entry_label == _TENANT_LOGINS
 
 
 def secret_of(entry: Entry) -> str:

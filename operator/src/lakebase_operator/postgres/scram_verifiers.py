@@ -51,6 +51,12 @@ def has_other_password(connection: Connection, role: str, password: str) -> bool
     return row is not None and row[0] not in (None, password) and not _fits(str(row[0]), password)
 
 
+def lacks_password(connection: Connection, role: str) -> bool:
+    """Whether a role exists, and has no password."""
+    query = "SELECT 1 FROM pg_authid WHERE rolname = %s AND rolpassword IS NULL"
+    return connection.execute(query, [role]).fetchone() is not None
+
+
 def stored_key(password: str, salting: str) -> bytes | None:
     """Returns the stored key of a password or a ready verifier, for `ITERATIONS:SALT`; None if it cannot be had."""
     if ready := _VERIFIER.fullmatch(password):

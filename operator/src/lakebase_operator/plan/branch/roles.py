@@ -1,14 +1,16 @@
 """Decides when declared roles and databases, and the roles of poolers and mirror, are applied. Knows no SQL and no password.
 
 An entry is *pending* while the status has no record of its present form and password. The records belong to one state, so the
-successor of a restore gets all entries before its first client. A failed entry is not pending: it holds nothing up, and is tried
-again while there is a primary.
+successor of a restore tries all entries before its first client, as far as `inherited_entries.py` permits. A failed entry is not
+pending: it holds nothing up, and is tried again while there is a primary.
 """
 
 from collections.abc import Mapping
+from functools import partial
 
-from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure, EntryRecord
+from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure, EntryRecord, Inheritance
 from lakebase_operator.api.status import Condition, Identity
+from lakebase_operator.plan.branch.inherited_entries import first_records, inheritance_of
 from lakebase_operator.plan.branch.tenants import refusal_of, tenant_entries, undecided_labels
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import is_leaving, is_primary
@@ -25,6 +27,7 @@ from lakebase_operator.plan.roles_model import (
     RotatedRole,
     Tenant,
     TenantLogins,
+    form_of,
     is_tenancy,
     label,
     secret_of,
@@ -50,6 +53,9 @@ def keep_roles(draft: Draft, _log: Log) -> None:
     """Records what was applied, and has the primary apply the entries that are pending or due for another attempt."""
     stored = draft.stored
     if not stored.bootstrap.declared:
+        if draft.status.bootstrap.declared:
+            before, version = partial(_record_before, draft), partial(_password_version, draft)
+            _note(draft, first_records(draft, _entries(draft), before, version))
         return
     _note_outcomes(draft)
     records, pending = _records(draft), pending_entries(draft)
@@ -70,13 +76,23 @@ def keep_roles(draft: Draft, _log: Log) -> None:
     if entries and serves and not held_by(draft, Work.USE_PRIMARY):
         versions = {label(entry): _password_version(draft, entry, records.get(label(entry))) for entry in entries}
         keeping = frozenset(it.name for it in entries if _keeps_password(draft, it, records.get(label(it))))
-        draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions, keeping))
+        inherited = {label(it): mark for it in entries if (mark := _inheritance(draft, it, records.get(label(it))))}
+        in_force = tuple(it for it in _entries(draft) if _is_in_force(draft, it, records.get(label(it))))
+        draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions, keeping, inherited, in_force))
         # If the outcome is lost and the manifest is changed back, the old record must not pass for what PostgreSQL has.
         for entry in entries:
             if (name := label(entry)) in pending:
-                kept = _attributes_digest(draft.identity, entry) if isinstance(entry, RotatedRole) else ""
-                records[name] = EntryRecord(entry=name, attributes_digest=kept, password_version=versions[name])
-                records[name] = records[name].but(keeps_password=_is_among(entry, keeping))
+                records[name] = EntryRecord(
+                    entry=name,
+                    attributes_digest=_attributes_digest(draft.identity, entry)
+                    if isinstance(entry, RotatedRole)
+                    else "",
+                    password_version=versions[name],
+                    keeps_password=_is_among(entry, keeping),
+                    inherited=inherited.get(name),
+                    inherited_form=form_of(entry) if name in inherited else "",
+                    is_recent=name in records and records[name].is_recent,
+                )
     _note(draft, records)
 
 
@@ -194,11 +210,33 @@ def _keeps_password(draft: Draft, entry: Entry, record: EntryRecord | None) -> b
     """Whether the Secret may be an outdated copy: it was there at a promotion, and has neither matched nor changed since."""
     if not isinstance(entry, DeclaredRole) or not secret_of(entry):
         return False
-    if draft.kind is Kind.MAIN and draft.spec.standby is not None and draft.is_unprepared:
+    if draft.kind is Kind.MAIN and draft.spec.standby is not None and draft.is_unprepared and not draft.stored.restore:
         return True
     if record is None or not record.keeps_password:
         return False
     return record.password_version in ("", _password_version(draft, entry, record))
+
+
+def _record_before(draft: Draft, entry: Entry) -> EntryRecord | None:
+    """The record of the state that serves, if that has tried the entry in its present form."""
+    serving = draft.whole.status
+    record = next((it for it in serving.entries or () if it.entry == label(entry)), None)
+    return record if record is not None and record.digest == _digest(serving.identity, entry) else None
+
+
+def _inheritance(draft: Draft, entry: Entry, record: EntryRecord | None) -> Inheritance | None:
+    """Like `inheritance_of`. Also, a drop is not repeated because another key of its entry has changed."""
+    is_drop = entry.ensure is Ensure.ABSENT and bool(form_of(entry))
+    if is_drop and record is not None and record.attributes_digest == _attributes_digest(draft.identity, entry):
+        return Inheritance.DONE
+    return inheritance_of(entry, record)
+
+
+def _is_in_force(draft: Draft, entry: Entry, record: EntryRecord | None) -> bool:
+    if record is None or not form_of(entry):
+        return False
+    is_done = record.digest == _digest(draft.identity, entry) and not record.problem
+    return is_done or record.attributes_digest == (_attributes_digest(draft.identity, entry) or None)
 
 
 def _is_among(entry: Entry, roles: frozenset[str]) -> bool:
@@ -244,6 +282,8 @@ def _note_outcomes(draft: Draft) -> None:
             if problem and not before.problem:
                 draft.event("EntryFailed", f"{name}: {problem}", warning=True)
             has_attributes = not problem or isinstance(entry, RotatedRole)
+            inherited = step.inherited.get(name)
+            is_applied = inherited in (None, Inheritance.RECENT) and not isinstance(entry, RotatedRole)
             if problem or entry not in (PoolerRole(Ensure.ABSENT), LakehouseRole(), AuthorityNote()):
                 records[name] = EntryRecord(
                     entry=name,
@@ -252,6 +292,9 @@ def _note_outcomes(draft: Draft) -> None:
                     generation=draft.observed.generation if problem else 0,
                     password_version=step.password_versions[name],
                     keeps_password=bool(problem) and _is_among(entry, step.keeps_passwords),
+                    inherited=inherited if problem else None,
+                    inherited_form=form_of(entry) if problem and inherited else "",
+                    is_recent=before.is_recent or (is_applied and bool(form_of(entry))),
                     problem=problem,
                     failures=before.failures + 1 if problem else 0,
                     failed_ms=draft.observed.now_ms if problem else 0,
@@ -285,6 +328,8 @@ def _digest(identity: Identity | None, entry: Entry) -> str:
 
 
 def _attributes_digest(identity: Identity, entry: Entry) -> str:
+    if entry.ensure is Ensure.ABSENT and form_of(entry):
+        return digest(identity.branch, form_of(entry))
     is_role = isinstance(entry, DeclaredRole)
     return _digest(identity, entry.model_copy(update={"password_secret": None})) if is_role else ""
 

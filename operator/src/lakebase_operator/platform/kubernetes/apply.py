@@ -116,11 +116,9 @@ class Applier:
                 await self._parts.jobs.remove(name)
             case DeclareDatabase():
                 return await self._declare(found, cluster, step)
-            case DeclareRoles(member, entries=entries):
+            case DeclareRoles(member):
                 where = self._parts.superuser_at(member)
-                return await declare_entries(
-                    where, entries, self._parts.role_secrets.read, self._parts.tenancy.passwords, step.keeps_passwords
-                )
+                return await declare_entries(where, step, self._parts.role_secrets.read, self._parts.tenancy.passwords)
             case CompareLogins():
                 return await compare_with_source(self._parts, cluster.spec, step)
             case PointEndpoints(wanted):

@@ -87,11 +87,9 @@ class Applier:
                 await self._jobs.remove(name)
             case DeclareDatabase():
                 return await self._declare(cluster, step)
-            case DeclareRoles(member, entries=entries):
+            case DeclareRoles(member):
                 where, of_tenants = self._site.superuser_at(member), self._site.databases.passwords
-                return await declare_entries(
-                    where, entries, self._site.role_passwords.read, of_tenants, step.keeps_passwords
-                )
+                return await declare_entries(where, step, self._site.role_passwords.read, of_tenants)
             case CompareLogins():
                 return await compare_with_source(self._site, cluster.spec, step)
             case PointEndpoints(endpoints):

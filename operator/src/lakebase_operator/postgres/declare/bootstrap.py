@@ -22,8 +22,10 @@ from lakebase_operator.postgres.declare.init_sql import (
     carry_out,
     have_run,
 )
+from lakebase_operator.postgres.declare.ledger import begin_ledger
+from lakebase_operator.postgres.declare.tenant_databases import keep_unclaimed_logins
 from lakebase_operator.postgres.login import Login
-from lakebase_operator.postgres.scram_verifiers import has_other_password
+from lakebase_operator.postgres.scram_verifiers import has_other_password, lacks_password
 from lakebase_operator.postgres.settings import OPERATOR_SETTINGS, USER_SQL_SETTINGS
 from lakebase_operator.user_messages import names_text
 
@@ -111,6 +113,8 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
             if passwords is not None:
                 first_start.write_passwords(connection, passwords)
         with connect(database) as connection:
+            if start is None and connection.execute("SELECT to_regnamespace('lakebase')").fetchone() == (None,):
+                begin_ledger(connection)
             _declare_schema(connection)
             if start is not None and start.kind is StartKind.UNDO:
                 # A kept state may be marked as prepared by the restore that made it, and have newer subscriptions.
@@ -192,7 +196,7 @@ def _present_passwords(previous: str) -> dict[str, str | None] | None:
 
 
 def _passwords_of_source(connection: Connection, declaration: Declaration) -> tuple[list[str], str]:
-    """For a promotion: the users whose passwords stay although others are stored, and what to tell people."""
+    """For a promotion: the users whose passwords stay as they are, and what to tell people."""
     start, login = declaration.first_start, declaration.login
     if start is None or start.kind is not StartKind.PROMOTION:
         return [], ""
@@ -201,7 +205,13 @@ def _passwords_of_source(connection: Connection, declaration: Declaration) -> tu
     kept = [user for user in others if user in declaration.stored_users]
     stays = "keeps the source's password, which is not the one stored here: store the source's, or use ALTER ROLE"
     is_new = "has a new password, since none was stored here: give it to the clients, or set theirs with ALTER ROLE"
-    return kept, "; ".join(f"{user} {stays if user in kept else is_new}" for user in others)
+    # A password that fits needs no new verifier.
+    kept += (user for user in wanted if user not in others and not lacks_password(connection, user))
+    texts = [f"{user} {stays if user in kept else is_new}" for user in others]
+    if login is not None and lacks_password(connection, login.user):
+        kept.append(login.user)
+        texts.append(f"{login.user} has no password, as at the source: give it the one stored here with ALTER ROLE")
+    return kept, "; ".join(texts)
 
 
 def _was_prepared(connect: Callable[[str], Connection], database: str, start: FirstStart) -> bool:
@@ -216,6 +226,8 @@ def _was_prepared(connect: Callable[[str], Connection], database: str, start: Fi
 def _prepare(connect: Callable[[str], Connection], connection: Connection, start: FirstStart) -> None:
     first_start.stop_subscriptions(connection, start)
     first_start.withdraw_logins(connection, start)
+    if start.kind is StartKind.PROMOTION:
+        keep_unclaimed_logins(connection)
     for database in first_start.databases_of_jobs(connection, start):
         with connect(database) as of_jobs:
             first_start.stop_jobs(of_jobs)

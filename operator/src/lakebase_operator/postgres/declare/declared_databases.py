@@ -46,7 +46,7 @@ def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connect
     connection.execute(SQL("ALTER DATABASE {} CONNECTION LIMIT {}").format(name, database.connection_limit))
     if database.schemas or database.extensions:
         with connect(database.name) as inside:
-            _ensure_contents(inside, database, database.owner)
+            ensure_contents(inside, database)
 
 
 def _create(connection: Connection, database: DeclaredDatabase) -> None:
@@ -63,7 +63,10 @@ def _create(connection: Connection, database: DeclaredDatabase) -> None:
     connection.execute("RESET statement_timeout")
 
 
-def _ensure_contents(connection: Connection, database: DeclaredDatabase, owner: str) -> None:
+def ensure_contents(connection: Connection, database: DeclaredDatabase) -> None:
+    """Creates, alters and drops the schemas and extensions. connection: to the database. Raises: psycopg.Error."""
+    owner = database.owner
+    assert owner is not None, "only a database that is present has contents"
     for schema in database.schemas:
         if schema.ensure is Ensure.PRESENT:
             if schema.owner and connection.execute(_SCHEMA_OWNER, [schema.name]).fetchone() != (schema.owner,):

@@ -1,10 +1,11 @@
 """Carries out DeclareRoles: reads the passwords, and applies the entries in an order that their dependencies permit.
 
-The statements are in `declared_roles.py`, `declared_databases.py` and `tenant_databases.py`.
+The statements are in `declared_roles.py`, `declared_databases.py` and `tenant_databases.py`. `ledger.py` says how much of
+an inherited entry is applied.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import chain
@@ -13,9 +14,10 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.api.pooler import LOOKUP_DATABASE
-from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
+from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure, Inheritance
 from lakebase_operator.plan.roles_model import (
     AuthorityNote,
+    DeclareRoles,
     Entry,
     LakehouseRole,
     PoolerRole,
@@ -23,18 +25,22 @@ from lakebase_operator.plan.roles_model import (
     RotatedRole,
     Tenant,
     TenantLogins,
+    form_of,
     label,
     secret_of,
 )
 from lakebase_operator.postgres.connection import Connection, DeclarationFailed, session
 from lakebase_operator.postgres.declare import declared_databases, declared_roles, tenant_databases
-from lakebase_operator.postgres.scram_verifiers import NoPassword, has_other_password
+from lakebase_operator.postgres.declare.ledger import Ledger, Treatment, read_ledger, write_ledger
+from lakebase_operator.postgres.declare.withheld_entries import Withheld, compare_role, restrain_database
+from lakebase_operator.postgres.scram_verifiers import NoPassword, has_other_password, lacks_password
 
 ReadPassword = Callable[[str, str], Awaitable[str | None]]
 """Takes the names of a Secret and of its role. Returns None if the role needs no password here. Raises: NoPassword."""
 _Change = Callable[[Connection], None]
 
 _KEPT = "it keeps the source's password, which is not the one stored here: store the source's, or a new one"
+_KEPT_NONE = "it has no password, as at the source: store a new one here to give it that"
 _LAKEBASES_MAX = 16
 """Most lakebases whose entries are applied at once; others queue."""
 # Statements may wait for users' locks. They must not occupy asyncio's threads, which a failover needs.
@@ -42,68 +48,117 @@ _THREADS = ThreadPoolExecutor(_LAKEBASES_MAX, thread_name_prefix="roles")
 
 
 async def declare_entries(
-    where: str,
-    entries: Sequence[Entry],
-    read: ReadPassword,
-    of_tenants: Mapping[str, str] | None = None,
-    keeps_passwords: Collection[str] = (),
+    where: str, step: DeclareRoles, read: ReadPassword, of_tenants: Mapping[str, str] | None = None
 ) -> RolesReply:
     """Applies all entries, and answers with the first problem of each.
 
     where: libpq's connection string of a superuser, without the database. of_tenants: the passwords of Databases, by `label`.
-    keeps_passwords: as in DeclareRoles.
 
     Raises: DeclarationFailed if the server takes no connection, or is no primary.
     """
     passwords: dict[str, str | None] = {}
     unread: dict[str, str] = {}
-    for entry in entries:
+    for entry in step.entries:
         try:
-            if secret := secret_of(entry):
+            if (secret := secret_of(entry)) and step.inherited.get(label(entry)) is not Inheritance.DONE:
                 passwords[entry.name] = await read(secret, entry.name)
         except NoPassword as error:
             # The rest of the entry still applies: `login: false` must not depend on a Secret.
             unread[label(entry)] = str(error)
-    where = make_conninfo(where, target_session_attrs="primary")
-    if keeps_passwords:
-        asked = {role: password for role, password in passwords.items() if password and role in keeps_passwords}
-        for role in await asyncio.get_running_loop().run_in_executor(_THREADS, _with_other_passwords, where, asked):
-            del passwords[role]
-            unread[label(DeclaredRole.model_construct(name=role))] = _KEPT
-    changes = chain(_changes(where, entries, passwords), _tenant_changes(entries, of_tenants or {}))
-    problems = await asyncio.get_running_loop().run_in_executor(_THREADS, _apply, where, changes)
-    return RolesReply(problems | unread)
+    declare = partial(_declare, make_conninfo(where, target_session_attrs="primary"), step, passwords, of_tenants or {})
+    try:
+        return RolesReply(await asyncio.get_running_loop().run_in_executor(_THREADS, declare) | unread)
+    except psycopg.Error as error:
+        raise DeclarationFailed(declared_roles.error_text(error)) from error
 
 
-def _apply(where: str, changes: Iterator[tuple[Entry, _Change]]) -> dict[str, str]:
-    problems: dict[str, str] = {}
+def _declare(
+    where: str, step: DeclareRoles, passwords: Mapping[str, str | None], of_tenants: Mapping[str, str]
+) -> dict[str, str]:
+    """Returns the problems by `label`. Raises: DeclarationFailed, psycopg.Error."""
+    with _connect(where) as connection:
+        ledger = read_ledger(connection, step.identity.branch)
+        treatments = {label(entry): _treatment(connection, ledger, step, entry) for entry in step.entries}
+        kept = dict(_kept_passwords(connection, step, passwords))
+    passwords = {role: password for role, password in passwords.items() if role not in kept}
+    entries = [ledger.without_old_drops(it) if isinstance(it, DeclaredDatabase) else it for it in step.entries]
+    whole = [entry for entry in entries if treatments[label(entry)] is Treatment.ALL]
+    changes = chain(
+        _changes(where, whole, passwords, _restrained_changes(where, entries, treatments, passwords)),
+        _tenant_changes(step, treatments, of_tenants),
+    )
+    errors = _apply(where, changes)
+    _note_outcomes(ledger, step, treatments, errors)
+    with _connect(where) as connection:
+        write_ledger(connection, ledger)
+    problems = {name: declared_roles.error_text(error) for name, error in errors.items()}
+    return problems | {label(DeclaredRole.model_construct(name=role)): text for role, text in kept.items()}
+
+
+def _treatment(connection: Connection, ledger: Ledger, step: DeclareRoles, entry: Entry) -> Treatment:
+    """Like that of the ledger, but a role is applied either wholly or not at all."""
+    if isinstance(entry, RotatedRole):
+        return Treatment.ALL
+    treatment = ledger.treatment(entry, step.inherited.get(label(entry)), step.identity.cluster, step.identity.branch)
+    if not isinstance(entry, DeclaredRole) or treatment not in (Treatment.ADD, Treatment.NO_DROPS):
+        return treatment
+    # A role that can be dropped has no data, and a restore must not give a login back.
+    is_harmless = treatment is Treatment.NO_DROPS or not declared_roles.exists(connection, entry.name)
+    return Treatment.ALL if is_harmless else Treatment.COMPARE
+
+
+def _kept_passwords(
+    connection: Connection, step: DeclareRoles, passwords: Mapping[str, str | None]
+) -> Iterator[tuple[str, str]]:
+    """The roles that keep the source's password in place of the stored one, each with its problem."""
+    for role in step.keeps_passwords:
+        if (password := passwords.get(role)) and has_other_password(connection, role, password):
+            yield role, _KEPT
+        elif password and lacks_password(connection, role):
+            yield role, _KEPT_NONE
+
+
+def _apply(where: str, changes: Iterator[tuple[Entry, _Change]]) -> dict[str, psycopg.Error]:
+    errors: dict[str, psycopg.Error] = {}
     connection = _connect(where)
     try:
         for entry, change in changes:
             try:
                 change(connection)
             except psycopg.Error as error:
-                problems.setdefault(label(entry), declared_roles.error_text(error))
+                errors.setdefault(label(entry), error)
                 # Some errors end the session. If the whole server has gone, this raises, and the entry is not blamed.
                 connection.close()
                 connection = _connect(where)
     finally:
         connection.close()
-    return problems
+    return errors
 
 
-def _with_other_passwords(where: str, passwords: Mapping[str, str]) -> list[str]:
-    try:
-        with _connect(where) as connection:
-            return [role for role, password in passwords.items() if has_other_password(connection, role, password)]
-    except psycopg.Error as error:
-        raise DeclarationFailed(declared_roles.error_text(error)) from error
+def _note_outcomes(
+    ledger: Ledger, step: DeclareRoles, treatments: Mapping[str, Treatment], errors: Mapping[str, psycopg.Error]
+) -> None:
+    cluster = step.identity.cluster
+    for entry in step.in_force:
+        if label(entry) not in ledger.notes:
+            ledger.note_done(entry, cluster)
+    for entry in (it for it in step.entries if form_of(it) and not isinstance(it, RotatedRole)):
+        error = errors.get(label(entry))
+        if isinstance(error, Withheld) or (
+            treatments[label(entry)] is Treatment.COMPARE and not isinstance(entry, Tenant)
+        ):
+            ledger.note_compared(entry, cluster, is_same=error is None)
+        elif error is None:
+            ledger.note_done(entry, cluster)
 
 
 def _changes(
-    where: str, entries: Sequence[Entry], passwords: Mapping[str, str | None]
+    where: str,
+    entries: Sequence[Entry],
+    passwords: Mapping[str, str | None],
+    restrained: Iterator[tuple[Entry, _Change]],
 ) -> Iterator[tuple[Entry, _Change]]:
-    """Roles come before their members and their databases, and go after them."""
+    """Roles come before their members and their databases, and go after them. restrained: the changes of other entries."""
     present = [entry for entry in entries if entry.ensure is Ensure.PRESENT]
     absent = [entry for entry in entries if entry.ensure is Ensure.ABSENT]
     roles = [entry for entry in present if isinstance(entry, DeclaredRole) and not isinstance(entry, RotatedRole)]
@@ -114,6 +169,7 @@ def _changes(
     yield from ((it, partial(declared_roles.rotate, it, passwords)) for it in present if isinstance(it, RotatedRole))
     yield from ((role, partial(declared_roles.revoke_undeclared, role)) for role in roles)
     yield from ((role, partial(declared_roles.grant, role, group)) for role in roles for group in role.in_roles)
+    yield from restrained
     for entry in (*present, *absent):
         if isinstance(entry, DeclaredDatabase):
             yield entry, partial(declared_databases.ensure_database, entry, partial(session, where))
@@ -128,13 +184,32 @@ def _changes(
             yield entry, declared_roles.drop_lakehouse
 
 
-def _tenant_changes(entries: Sequence[Entry], passwords: Mapping[str, str]) -> Iterator[tuple[Entry, _Change]]:
-    """These come last, so that the manifest gets a name first."""
+def _restrained_changes(
+    where: str, entries: Sequence[Entry], treatments: Mapping[str, Treatment], passwords: Mapping[str, str | None]
+) -> Iterator[tuple[Entry, _Change]]:
+    """The changes of the roles and databases that are not applied wholly."""
     for entry in entries:
+        treatment = treatments[label(entry)]
+        if isinstance(entry, DeclaredRole) and treatment is not Treatment.ALL:
+            yield entry, partial(declared_roles.set_only_password, entry, passwords)
+            if treatment is Treatment.COMPARE:
+                yield entry, partial(compare_role, entry)
+        elif isinstance(entry, DeclaredDatabase) and treatment not in (Treatment.ALL, Treatment.NOTHING):
+            yield entry, partial(restrain_database, entry, treatment, partial(session, where))
+
+
+def _tenant_changes(
+    step: DeclareRoles, treatments: Mapping[str, Treatment], passwords: Mapping[str, str]
+) -> Iterator[tuple[Entry, _Change]]:
+    """These come last, so that the manifest gets a name first."""
+    for entry in step.entries:
+        name = label(entry)
         if isinstance(entry, TenantLogins):
             yield entry, partial(tenant_databases.end_other_logins, entry)
-        elif isinstance(entry, Tenant):
-            yield entry, partial(tenant_databases.ensure_tenant, entry, passwords.get(label(entry)))
+        elif isinstance(entry, Tenant) and (inherited := step.inherited.get(name)) is not Inheritance.DONE:
+            ensure = partial(tenant_databases.ensure_tenant, entry, passwords.get(name))
+            keeps_limit = treatments[name] not in (Treatment.ALL, Treatment.NO_DROPS)
+            yield entry, partial(ensure, keeps_limit=keeps_limit, continues=inherited is Inheritance.KEPT)
 
 
 def _connect(where: str) -> Connection:

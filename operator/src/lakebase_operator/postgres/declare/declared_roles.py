@@ -70,7 +70,7 @@ def ensure_role(role: DeclaredRole, passwords: Mapping[str, str | None], connect
     name = Identifier(role.name)
     with connection.transaction():
         refuse_if_tenant(connection, role.name)
-        if not _exists(connection, role.name):
+        if not exists(connection, role.name):
             connection.execute(SQL("CREATE ROLE {}").format(name))
         privileges = [role.superuser, role.createdb, role.createrole, role.replication, role.bypassrls]
         if connection.execute(_GAINS, [role.name, *privileges]).fetchone():
@@ -92,12 +92,19 @@ def rotate(role: DeclaredRole, passwords: Mapping[str, str | None], connection: 
     """Sets only the role's password. A role that was dropped with SQL is created again, as declared."""
     with connection.transaction():
         refuse_if_tenant(connection, role.name)
-        if not _exists(connection, role.name):
+        if not exists(connection, role.name):
             ensure_role(role, passwords, connection)
             for group in role.in_roles:
                 grant(role, group, connection)
         elif role.name in passwords:
             set_password(connection, role.name, passwords[role.name])
+
+
+def set_only_password(role: DeclaredRole, passwords: Mapping[str, str | None], connection: Connection) -> None:
+    """Sets the password of an inherited role, if the role exists."""
+    if role.name in passwords and exists(connection, role.name):
+        refuse_if_tenant(connection, role.name)
+        set_password(connection, role.name, passwords[role.name])
 
 
 def revoke_undeclared(role: DeclaredRole, connection: Connection) -> None:
@@ -148,7 +155,7 @@ def drop_pooler(connection: Connection) -> None:
     with connection.transaction():
         connection.execute(SQL("DROP FUNCTION IF EXISTS {function}(text)").format(**_POOLER_NAMES))
         connection.execute(SQL("DROP SCHEMA IF EXISTS {schema}").format(**_POOLER_NAMES))
-        if _exists(connection, POOLER_ROLE):
+        if exists(connection, POOLER_ROLE):
             connection.execute(SQL("REVOKE ALL ON DATABASE {database} FROM {role}").format(**_POOLER_NAMES))
             drop_role(POOLER_ROLE, connection)
 
@@ -173,7 +180,7 @@ def ensure_lakehouse(entry: LakehouseRole, connection: Connection) -> None:
 def drop_lakehouse(connection: Connection) -> None:
     """Drops the mirror's role. pg_walinspect stays, because a user may depend on it."""
     with connection.transaction():
-        if _exists(connection, LAKEHOUSE_ROLE):
+        if exists(connection, LAKEHOUSE_ROLE):
             connection.execute(SQL("DROP OWNED BY {0}; DROP ROLE {0}").format(Identifier(LAKEHOUSE_ROLE)))
 
 
@@ -192,7 +199,8 @@ def refuse_if_administered(connection: Connection, role: str) -> None:
         )
 
 
-def _exists(connection: Connection, role: str) -> bool:
+def exists(connection: Connection, role: str) -> bool:
+    """Whether there is a role of this name."""
     return connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [role]).fetchone() is not None
 
 

@@ -118,6 +118,10 @@ def write_passwords(connection: Connection, passwords: dict[str, str | None]) ->
 def withdraw_logins(connection: Connection, start: FirstStart) -> None:
     """Removes the original's declared passwords, and locks its poolers out. The planner gives back what is declared here."""
     tenants = holders_of_roles(connection) if start.kind is StartKind.BRANCH else {}
+    if start.is_from_backup:
+        # Without its password, an owner that was locked with SQL would pass for one whose Database was deleted, and be unlocked.
+        locked = {name for (name,) in connection.execute("SELECT rolname FROM pg_roles WHERE NOT rolcanlogin")}
+        tenants = {name: holder for name, holder in tenants.items() if name not in locked}
     write_passwords(connection, dict.fromkeys((*start.without_password, *tenants)))
     if connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [POOLER_ROLE]).fetchone() is not None:
         connection.execute(sql.SQL("ALTER ROLE {} NOLOGIN").format(sql.Identifier(POOLER_ROLE)))

@@ -4,6 +4,7 @@ The comment on the owner names its resource. A role cannot change its own commen
 into branches, backups and standbys. The database belongs to the resource if that role owns it.
 """
 
+import json
 import logging
 
 import psycopg
@@ -11,6 +12,7 @@ from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.plan.roles_model import LIMIT_REACHED, NAME_TAKEN, Tenant, TenantLogins
 from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.declare.ledger import read_setting, write_setting
 from lakebase_operator.postgres.scram_verifiers import set_password
 
 _log = logging.getLogger("lakebase.operator")
@@ -25,6 +27,9 @@ SELECT 1 FROM pg_auth_members JOIN pg_roles AS admin ON admin.oid = member
 WHERE pg_get_userbyid(roleid) = %s AND admin_option AND NOT admin.rolsuper
 """
 _DATABASE = "SELECT pg_get_userbyid(datdba), datacl IS NULL FROM pg_database WHERE datname = %s"
+_LOGIN = "SELECT rolcanlogin, rolpassword IS NOT NULL FROM pg_authid WHERE rolname = %s"
+_UNCLAIMED = "lakebase.unclaimed_tenants"
+"""The setting of `template0` with the owners that came with a promotion, and whose Database this lakebase has not seen yet."""
 _END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = %s"
 # A tenant can lock its own role, with ALTER ROLE in an open transaction. The other tenants wait for that long.
 _SHORT_WAIT = "SET LOCAL lock_timeout = '2s'"
@@ -36,8 +41,14 @@ _CONFINE = "ALTER ROLE {0} SET session_preload_libraries = 'this role may connec
 _LET_IN = "ALTER ROLE {0} IN DATABASE {0} SET session_preload_libraries = 'plpgsql'"
 
 
-def ensure_tenant(tenant: Tenant, password: str | None, connection: Connection) -> None:
-    """Creates the owner and the database, or finds those of the same resource, and lets the owner log in."""
+def ensure_tenant(
+    tenant: Tenant, password: str | None, connection: Connection, *, keeps_limit: bool = False, continues: bool = False
+) -> None:
+    """Creates the owner and the database, or finds those of the same resource, and lets the owner log in.
+
+    An owner that was locked with SQL stays so. keeps_limit: so does the connection limit of an owner that can log in.
+    continues: the data comes from a promotion, so nothing is created, and no login that has ended is given back.
+    """
     if password is None:
         raise psycopg.Error("it was deleted or refused before it was applied")
     if password.startswith("SCRAM-SHA-256$"):
@@ -45,6 +56,14 @@ def ensure_tenant(tenant: Tenant, password: str | None, connection: Connection) 
         raise psycopg.Error("its password is a SCRAM verifier, with which no client logs in: write the password itself")
     name = Identifier(tenant.name)
     holders, database = holders_of_roles(connection), connection.execute(_DATABASE, [tenant.name]).fetchone()
+    can_log_in, has_password = connection.execute(_LOGIN, [tenant.name]).fetchone() or (False, False)
+    if holders.get(tenant.name) == tenant.holder and tenant.name in (unclaimed := _unclaimed(connection)):
+        write_setting(connection, _UNCLAIMED, json.dumps(sorted(unclaimed - {tenant.name})))
+    if continues and not (database and can_log_in and has_password):
+        raise psycopg.Error(
+            "the data of the promotion came without its database or its login: to get them, delete the Database and declare it "
+            "again"
+        )
     if holders.get(tenant.name) != tenant.holder:
         _check_free(connection, tenant, holders, has_database=database is not None)
         with connection.transaction():
@@ -64,8 +83,19 @@ def ensure_tenant(tenant: Tenant, password: str | None, connection: Connection) 
             statement = SQL("REVOKE ALL ON DATABASE {0} FROM PUBLIC; ALTER DATABASE {0} ALLOW_CONNECTIONS true")
             connection.execute(statement.format(name))
         connection.execute(SQL(f"{_CONFINE}; {_LET_IN}").format(name))
-        connection.execute(SQL("ALTER ROLE {} LOGIN CONNECTION LIMIT {}").format(name, tenant.connection_limit))
+        # The operator takes the password together with the login, so an owner that has only a password was locked with SQL.
+        is_locked = has_password and not can_log_in
+        if not is_locked and not (keeps_limit and can_log_in):
+            connection.execute(SQL("ALTER ROLE {} LOGIN CONNECTION LIMIT {}").format(name, tenant.connection_limit))
         set_password(connection, tenant.name, password)
+    if is_locked:
+        raise psycopg.Error("its owner was locked with SQL: a superuser can undo that with ALTER ROLE … LOGIN")
+
+
+def keep_unclaimed_logins(connection: Connection) -> None:
+    """For a promotion: all tenants keep their logins until their Database has been declared here, and is deleted."""
+    if holders := holders_of_roles(connection):
+        write_setting(connection, _UNCLAIMED, json.dumps(sorted(holders)))
 
 
 def end_other_logins(logins: TenantLogins, connection: Connection) -> None:
@@ -75,7 +105,7 @@ def end_other_logins(logins: TenantLogins, connection: Connection) -> None:
         SELECT rolname FROM pg_authid
         WHERE rolcanlogin OR rolpassword IS NOT NULL OR oid IN (SELECT usesysid FROM pg_stat_activity)
     """
-    names = {name for (name,) in connection.execute(active)}
+    names = {name for (name,) in connection.execute(active)} - _unclaimed(connection)
     for name, holder in holders_of_roles(connection).items():
         if name not in names or (name, holder) in logins.kept:
             continue
@@ -113,6 +143,10 @@ def refuse_if_tenant(connection: Connection, role: str) -> None:
     """Keeps an entry of the manifest from giving privileges to a tenant, or taking its database, because the names are equal."""
     if holder := holders_of_roles(connection).get(role):
         raise psycopg.Error(f"it belongs to the Database {holder}: write another name")
+
+
+def _unclaimed(connection: Connection) -> set[str]:
+    return set(json.loads(read_setting(connection, _UNCLAIMED) or "[]"))
 
 
 def _check_free(connection: Connection, tenant: Tenant, holders: dict[str, str], *, has_database: bool) -> None:
