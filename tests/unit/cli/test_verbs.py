@@ -315,13 +315,17 @@ def test_promote_says_that_it_waits_for_the_limit(scene: Scene, is_ended: bool) 
     assert ("starting from it" if is_ended else "waiting out the source's maxLoss of 10s") in said
 
 
-def test_promote_and_handover_name_the_logins_and_slots_that_would_not_move(scene: Scene) -> None:
+def test_promote_and_handover_name_what_would_not_move(scene: Scene) -> None:
     """Before they ask."""
     play_standby(scene, comparedMs=3400, loginProblem="no password is stored here for clerk")
-    assert "for clerk" in scene.type("promote", "--dry-run")
+    assert re.search("for clerk.*the two manifests: not compared", scene.type("promote", "--dry-run"), re.DOTALL)
 
-    scene.write(stream=STORE, slots=[{"name": "orders"}])
-    assert "new copy: orders" in scene.type("handover", "", 1)
+    branches = [{"name": name, "branch": name, "state": state} for name, state in (("dev", "Made"), ("old", "Expired"))]
+    entries = [{"entry": "role ann", "digest": "1"}, {"entry": "role bob", "digest": "1", "problem": "no such group"}]
+    scene.write(stream=STORE, slots=[{"name": "orders"}], branches=branches, entries=entries)
+    said = scene.type("handover", "", 1)
+    for words in ("unlogged tables are emptied", "new copy: orders\n", "delete demo: dev\n", "apply them: role bob\n"):
+        assert words in said
 
 
 def test_dsn_has_the_password_and_the_database_of_a_role(scene: Scene) -> None:

@@ -8,6 +8,7 @@ from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, no_standby, only_lakebase
 from lakebase_operator.cli.verbs.backup import back_up
+from lakebase_operator.cli.verbs.handover_leftovers import leftovers
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.user_messages import CommandFailed
 
@@ -24,13 +25,10 @@ def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, time
         raise CommandFailed(f"{lakebase.name} has no stream that a standby could follow: set spec.backup.stream")
     if cancel:
         _carry_out(lakebase, person, RequestKind.CANCEL_HANDOVER, timeout)
-        person.tell(f"the handover is cancelled: {lakebase.name} goes on")
+        person.tell(f"the handover is cancelled: {lakebase.name} goes on, with empty unlogged tables")
         return
-    if status.slots:
-        names = ", ".join(slot.name for slot in status.slots)
-        person.tell(
-            f"the standby will have no logical slots, so the consumers of these must start from a new copy: {names}"
-        )
+    for line in leftovers(lakebase, status):
+        person.tell(line)
     if not yes:
         person.confirm(f"Stop all writes to {lakebase.name}, until its standby is promoted?")
     # The stream lacks files outside WAL, such as those of ALTER SYSTEM. A new backup also leaves little to replay.
