@@ -926,8 +926,8 @@ spec:
                       description: Digest of the entry that was applied last. Empty while a change is being applied.
                       type: string
                     attributesDigest:
-                      description: Digest of a role's entry without `passwordSecret`, if all that was applied. While it fits, only the
-                        password is set.
+                      description: Digest of a role's entry without `passwordSecret`, or of a drop, if all that was applied. While it
+                        fits, only the password is set.
                       type: string
                     generation:
                       description: The generation of the spec at the last failed attempt. A later one brings another attempt at once.
@@ -939,6 +939,15 @@ spec:
                     keepsPassword:
                       description: A promotion has found this version unconfirmed, so it does not replace the password that the role
                         has.
+                      type: boolean
+                    inherited:
+                      description: Set until the entry is in force, or is changed.
+                      type: string
+                    inheritedForm:
+                      description: Digest of the entry that was inherited.
+                      type: string
+                    isRecent:
+                      description: It was applied by a release that records that in the database.
                       type: boolean
                     problem:
                       type: string
@@ -1673,6 +1682,21 @@ spec:
                     description: Since when the stream is to promise no limit any more; 0 once the shipper has confirmed that.
                     type: integer
                     format: int64
+                  outline:
+                    description: The outline of the manifest that was last to be stored beside the backups, for a standby to compare.
+                    properties:
+                      digest:
+                        type: string
+                      sinceMs:
+                        description: When its job began, or failed.
+                        type: integer
+                        format: int64
+                      isRunning:
+                        type: boolean
+                      problem:
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               standby:
@@ -1733,6 +1757,11 @@ spec:
                     description: 'How the logins differ from the source''s. After the promotion: what it found for the owner and the
                       superuser.'
                     type: string
+                  manifestDifferences:
+                    items:
+                      type: string
+                    type: array
+                    description: How the manifest differed from the source's at the last look. Absent if the two could not be compared.
                   cluster:
                     description: The UUID that this lakebase gets, chosen at the first request to promote it.
                     type: string
@@ -2399,8 +2428,8 @@ spec:
                               description: Digest of the entry that was applied last. Empty while a change is being applied.
                               type: string
                             attributesDigest:
-                              description: Digest of a role's entry without `passwordSecret`, if all that was applied. While it fits,
-                                only the password is set.
+                              description: Digest of a role's entry without `passwordSecret`, or of a drop, if all that was applied.
+                                While it fits, only the password is set.
                               type: string
                             generation:
                               description: The generation of the spec at the last failed attempt. A later one brings another attempt
@@ -2413,6 +2442,15 @@ spec:
                             keepsPassword:
                               description: A promotion has found this version unconfirmed, so it does not replace the password that
                                 the role has.
+                              type: boolean
+                            inherited:
+                              description: Set until the entry is in force, or is changed.
+                              type: string
+                            inheritedForm:
+                              description: Digest of the entry that was inherited.
+                              type: string
+                            isRecent:
+                              description: It was applied by a release that records that in the database.
                               type: boolean
                             problem:
                               type: string

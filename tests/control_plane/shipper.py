@@ -12,10 +12,12 @@ from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.stream import ShipperReport
 from lakebase_operator.plan.model import JobState, ObservedJob
 from lakebase_operator.plan.operations.standby.step_types import (
+    OUTLINE_JOB,
     STANDBY_JOB,
     CancelEndJob,
     EndStreamJob,
     LoginsReply,
+    OutlineJob,
     SealJob,
     StandbyVerificationJob,
     StreamJob,
@@ -47,6 +49,7 @@ class Stream:
     logins: LoginsReply = field(default_factory=LoginsReply)
     """How a standby's logins differ from those in the data."""
     max_loss_ms: int = 0
+    outline: str = ""
 
     def carry_out(self, step: StreamJob) -> ObservedJob:
         """Runs a standby's job to its end."""
@@ -67,6 +70,8 @@ class Stream:
                 self.is_ended, self.handover = isinstance(step, EndStreamJob), step.number
             case SealJob():
                 self.sealed_by, message = step.by, "the stream continues backup 1; it is sealed with object 7"
+            case OutlineJob():
+                name, self.outline = OUTLINE_JOB, self.outline if problem else step.outline
             case StandbyVerificationJob():
                 name, problem = "proof", "an object is damaged" if self.is_damaged else problem
         return ObservedJob(name, step.key, JobState.FAILED if problem else JobState.SUCCEEDED, problem or message)

@@ -419,7 +419,7 @@ spec:
                 default:
                   initdb: {}
               roles:
-                description: PostgreSQL roles. An entry is applied when it or its Secret changes, and after a restore.
+                description: PostgreSQL roles. An entry is applied when it or its Secret changes, and after a restore to before that.
                 items:
                   description: A PostgreSQL role. Attributes that are left out get their defaults, also in a role that exists already.
                   properties:
@@ -2496,8 +2496,8 @@ spec:
                       description: Digest of the entry that was applied last. Empty while a change is being applied.
                       type: string
                     attributesDigest:
-                      description: Digest of a role's entry without `passwordSecret`, if all that was applied. While it fits, only the
-                        password is set.
+                      description: Digest of a role's entry without `passwordSecret`, or of a drop, if all that was applied. While it
+                        fits, only the password is set.
                       type: string
                     generation:
                       description: The generation of the spec at the last failed attempt. A later one brings another attempt at once.
@@ -2509,6 +2509,15 @@ spec:
                     keepsPassword:
                       description: A promotion has found this version unconfirmed, so it does not replace the password that the role
                         has.
+                      type: boolean
+                    inherited:
+                      description: Set until the entry is in force, or is changed.
+                      type: string
+                    inheritedForm:
+                      description: Digest of the entry that was inherited.
+                      type: string
+                    isRecent:
+                      description: It was applied by a release that records that in the database.
                       type: boolean
                     problem:
                       type: string
@@ -3243,6 +3252,21 @@ spec:
                     description: Since when the stream is to promise no limit any more; 0 once the shipper has confirmed that.
                     type: integer
                     format: int64
+                  outline:
+                    description: The outline of the manifest that was last to be stored beside the backups, for a standby to compare.
+                    properties:
+                      digest:
+                        type: string
+                      sinceMs:
+                        description: When its job began, or failed.
+                        type: integer
+                        format: int64
+                      isRunning:
+                        type: boolean
+                      problem:
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               standby:
@@ -3303,6 +3327,11 @@ spec:
                     description: 'How the logins differ from the source''s. After the promotion: what it found for the owner and the
                       superuser.'
                     type: string
+                  manifestDifferences:
+                    items:
+                      type: string
+                    type: array
+                    description: How the manifest differed from the source's at the last look. Absent if the two could not be compared.
                   cluster:
                     description: The UUID that this lakebase gets, chosen at the first request to promote it.
                     type: string
@@ -3969,8 +3998,8 @@ spec:
                               description: Digest of the entry that was applied last. Empty while a change is being applied.
                               type: string
                             attributesDigest:
-                              description: Digest of a role's entry without `passwordSecret`, if all that was applied. While it fits,
-                                only the password is set.
+                              description: Digest of a role's entry without `passwordSecret`, or of a drop, if all that was applied.
+                                While it fits, only the password is set.
                               type: string
                             generation:
                               description: The generation of the spec at the last failed attempt. A later one brings another attempt
@@ -3983,6 +4012,15 @@ spec:
                             keepsPassword:
                               description: A promotion has found this version unconfirmed, so it does not replace the password that
                                 the role has.
+                              type: boolean
+                            inherited:
+                              description: Set until the entry is in force, or is changed.
+                              type: string
+                            inheritedForm:
+                              description: Digest of the entry that was inherited.
+                              type: string
+                            isRecent:
+                              description: It was applied by a release that records that in the database.
                               type: boolean
                             problem:
                               type: string

@@ -17,6 +17,7 @@ pub(crate) const RECORDS: &str = "backups";
 pub(crate) const COPIES: &str = "copies";
 pub(crate) const MARKS: &str = "damaged";
 pub(crate) const HOLDS: &str = "holds";
+pub(crate) const OUTLINES: &str = "outlines";
 pub(crate) const QUIET: &str = "quiet";
 pub(crate) const STREAM: &str = "stream";
 
@@ -255,7 +256,7 @@ impl Backups {
     }
 }
 
-fn numbers_among(names: &BTreeMap<String, u64>, suffix: &str) -> Vec<u64> {
+pub(crate) fn numbers_among(names: &BTreeMap<String, u64>, suffix: &str) -> Vec<u64> {
     let number = |text: &str| u64::from_str_radix(text, 16).ok().filter(|n| text == format!("{n:016x}"));
     names.keys().filter_map(|name| number(name.strip_suffix(suffix)?)).collect()
 }

@@ -17,6 +17,7 @@ mod error;
 mod holds;
 mod keep;
 mod layer_copy;
+mod outline;
 mod pace;
 mod prune;
 mod quiet;

@@ -14,7 +14,7 @@ use remote_storage::{Obstacle, RemoteStorage};
 use serde_json::json;
 
 use crate::{
-    CommandResult, prove_command, restore_command, start_log, store, stream_command,
+    CommandResult, outline_command, prove_command, restore_command, start_log, store, stream_command,
     transfer_progress::{ProgressArguments, with_progress},
 };
 
@@ -33,6 +33,8 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Store an outline of the lakebase's manifest, which its standby compares with its own
+    Outline(outline_command::Arguments),
     /// Remove what no kept backup needs; for backups that are made with --no-prune
     Prune(PruneArguments),
     /// Read all of a backup, start a temporary PostgreSQL from it, and check its tables
@@ -122,6 +124,7 @@ pub(crate) fn run(command: &Command) -> CommandResult {
     match command {
         Command::Create(arguments) => create(arguments),
         Command::List { source, json } => list(source, *json),
+        Command::Outline(arguments) => outline_command::run(arguments),
         Command::Prune(arguments) => prune(arguments),
         Command::Prove(arguments) => prove_command::run(arguments),
         Command::Restore(arguments) => restore_command::run(arguments),
@@ -232,6 +235,7 @@ fn list_one(backups: &Backups, json: Option<&mut Vec<serde_json::Value>>) -> Res
             json!({"cluster": cluster, "name": name, "backups": kept, "holds": holds, "damaged": damaged});
         if let Some(reach) = reach {
             lakebase["stream"] = reach.json();
+            outline_command::add_differences(backups, &mut lakebase["stream"]);
         }
         lakebases.push(lakebase);
         return Ok(faults);

@@ -22,6 +22,7 @@ mod local;
 mod log_command;
 mod membership;
 mod mounted_backup;
+mod outline_command;
 mod process;
 mod prove_command;
 mod quorum;

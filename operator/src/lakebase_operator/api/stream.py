@@ -41,6 +41,16 @@ class Handover(OperatorModel):
     """Why it is being cancelled."""
 
 
+class StoredOutline(OperatorModel):
+    """The outline of the manifest that was last to be stored beside the backups, for a standby to compare."""
+
+    digest: str
+    since_ms: int
+    """When its job began, or failed."""
+    is_running: bool = True
+    problem: str = ""
+
+
 class StreamStatus(OperatorModel):
     """The stream of WAL to the backups' store. Its lag changes all the time, so only the shipper's metrics have it."""
 
@@ -56,6 +66,7 @@ class StreamStatus(OperatorModel):
     """The `maxLoss` that all computes obey, so that the stream may promise it."""
     withdrawing_ms: int = Field(default=0, exclude_if=lambda value: not value)
     """Since when the stream is to promise no limit any more; 0 once the shipper has confirmed that."""
+    outline: StoredOutline | None = Field(default=None, exclude_if=lambda value: value is None)
 
     @property
     def may_promise(self) -> bool:
@@ -144,6 +155,8 @@ class StandbyStatus(OperatorModel):
     """`looked_ms` of the last look after which the logins were compared with the source's; 0 before the first verification."""
     login_problem: str = ""
     """How the logins differ from the source's. After the promotion: what it found for the owner and the superuser."""
+    manifest_differences: tuple[str, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
+    """How the manifest differed from the source's at the last look. Absent if the two could not be compared."""
     cluster: str = ""
     """The UUID that this lakebase gets, chosen at the first request to promote it."""
     promotion: str = ""

@@ -61,6 +61,7 @@ from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
 from lakebase_operator.plan.operations.sleep.storage import drive_storage
 from lakebase_operator.plan.operations.standby.handover import drive_handover
+from lakebase_operator.plan.operations.standby.outline import keep_outline
 from lakebase_operator.plan.operations.standby.sealed import commit_log_end, in_effect, notice_seal
 from lakebase_operator.plan.operations.standby.shipping import keep_stream
 from lakebase_operator.plan.operations.standby.status import STREAM
@@ -174,6 +175,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield keep_backups, Kind.WITH_STATUS, Work.FOLLOW_BACKUPS
     yield end_waiting, Kind.MAIN, None
     yield keep_stream, Kind.MAIN, None
+    yield keep_outline, Kind.MAIN, None
     yield follow_rollout, Kind.WITH_STATUS, None
     yield drive_storage, Kind.WITH_STATUS, Work.USE_LOG
 

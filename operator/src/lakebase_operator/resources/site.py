@@ -28,7 +28,7 @@ PROXY_ROLES = (Role.POOLER, Role.PROXY)
 """The members that run `lakebase-operator door`. They have no state, no volume and no custom resource."""
 LAKE_ROLES = (Role.LAKEHOUSE, Role.LAKE_REPLICA)
 """The mirror and its replica. They have no state and no custom resource either."""
-JOBS = ("import", "backup", "proof", "upgrade", "standby")
+JOBS = ("import", "backup", "proof", "upgrade", "standby", "outline")
 """The names of the jobs. The platforms look for these, and run one job of each name at a time."""
 
 

@@ -13,6 +13,7 @@ from lakebase_operator.api.slot_status import SLOTS_VALID
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.api.stream import STANDBY_PHASE, STREAMING
 from lakebase_operator.api.survival import FAULT_TOLERANT, Survives
+from lakebase_operator.resources.outline import comparison_lines
 from lakebase_operator.summary.explanations import Weight
 from lakebase_operator.summary.notices import DOWN, FAILOVER_MS_USUAL, Notice, notices
 from lakebase_operator.summary.situation import Situation
@@ -280,6 +281,8 @@ def _standby(situation: Situation) -> Iterator[Row]:
         yield Row("stream", f"{state.source} was {state.lag_ms / 1000:.1f} s behind {ago(state.looked_ms, now_ms)}")
     if not state.verification_problem:
         yield Row("verified", ago(state.verification_ms, now_ms) if state.verification_ms else "never")
+    if state.reach is not None:
+        yield from (Row("manifests", line) for line in comparison_lines(state.manifest_differences))
     yield Row("take over", "under way" if state.promotion or state.seal else situation.access.command("promote"))
 
 

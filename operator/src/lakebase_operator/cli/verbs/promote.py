@@ -12,6 +12,7 @@ from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.postgres.scram_verifiers import NoPassword
+from lakebase_operator.resources.outline import comparison_lines
 from lakebase_operator.user_messages import CommandFailed
 
 _LIVE_MS_MAX = 30_000
@@ -31,7 +32,7 @@ def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeo
     # If the handover is cancelled meanwhile, commits would be lost that the person was not told of.
     to = PLANNED if state.reach is not None and state.reach.is_ended else ""
     if not state.seal:
-        for line in (*_losses(state), *_logins(lakebase, state)):
+        for line in (*_losses(state), *_logins(lakebase, state), *_manifests(state)):
             person.tell(line)
         if dry_run:
             return
@@ -176,7 +177,11 @@ def _logins(lakebase: Target, state: StandbyStatus) -> Iterator[str]:
     if spec.certified_roles:
         yield "roles with clientCertificate will need the certificates that this lakebase issues"
     if spec.tenants is not None:
-        yield "the owners of Database resources get the passwords stored here, and lose their login if they have no Database here"
+        yield "the owners of Database resources get the passwords stored here, or keep theirs if they have no Database here"
+
+
+def _manifests(state: StandbyStatus) -> Iterator[str]:
+    return (f"the two manifests: {line}" for line in comparison_lines(state.manifest_differences))
 
 
 def _left_to_do(status: ClusterStatus) -> Iterator[str]:

@@ -17,6 +17,7 @@ from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pendin
 from lakebase_operator.plan.core.seal import shipper_report
 from lakebase_operator.plan.model import JobState, RemoveJob, Request, RequestKind
 from lakebase_operator.plan.operations.standby.jobs import follow_job
+from lakebase_operator.plan.operations.standby.outline import awaits_outline
 from lakebase_operator.plan.operations.standby.status import is_current
 from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, CancelEndJob, EndStreamJob
 from lakebase_operator.resources.shipper import shipper_name, stream_store
@@ -81,6 +82,8 @@ def _awaited(draft: Draft, log: Log) -> str:
     stored, report = draft.stored, shipper_report(draft)
     if stored.sleep or stored.failover or draft.is_bootstrapping or log.term != stored.term or not has_primary(draft):
         return f"a primary of {draft.name}"
+    if awaits_outline(draft):
+        return "the outline of the manifest to reach the standby"
     return "" if report is not None and is_current(draft, report) else "the stream to catch up"
 
 

@@ -11,9 +11,11 @@ from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.resources.backup import VERIFICATION_JOB, verification_arguments
 from lakebase_operator.resources.job import ExpectedLine, JobDescription, JobSite, Priority
+from lakebase_operator.resources.outline import OUTLINE_VARIABLE
 from lakebase_operator.resources.source_logins import logins_statement
 
 STANDBY_JOB = "standby"
+OUTLINE_JOB = "outline"
 
 
 @dataclass(frozen=True)
@@ -22,6 +24,8 @@ class StreamLookJob(RunJob):
 
     standby: Standby
     key: str
+    outline: str = field(default="", kw_only=True, repr=False)
+    """That of the standby's manifest, to be compared with the source's."""
 
     def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
         """The whole list may be longer than a pod's message."""
@@ -29,6 +33,7 @@ class StreamLookJob(RunJob):
             name=STANDBY_JOB,
             key=self.key,
             arguments=["backup", "list", *_source(self.standby), "--json"],
+            variables={OUTLINE_VARIABLE: self.outline},
             backup_store=self.standby.storage,
             expects=ExpectedLine('"stream":{[^}]*}', no_stream(self.standby), is_report=True),
         )
@@ -136,7 +141,28 @@ class CancelEndJob(RunJob):
         )
 
 
-StreamJob = StreamLookJob | SealJob | StandbyVerificationJob | EndStreamJob | CancelEndJob
+@dataclass(frozen=True)
+class OutlineJob(RunJob):
+    """`lakebase backup outline`, at the source."""
+
+    backup: Backup
+    cluster: str
+    outline: str = field(repr=False)
+    key: str
+
+    def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
+        """It prints only if it succeeds."""
+        found = [f"--from={self.backup.to.url}", f"--of={self.cluster}", f"--parts={self.outline}"]
+        return JobDescription(
+            name=OUTLINE_JOB,
+            key=self.key,
+            arguments=["backup", "outline", *found, *([] if self.backup.prune else ["--no-prune"])],
+            backup_store=self.backup.to,
+            expects=ExpectedLine("is stored", "the outline was not stored"),
+        )
+
+
+StreamJob = OutlineJob | StreamLookJob | SealJob | StandbyVerificationJob | EndStreamJob | CancelEndJob
 
 
 @dataclass(frozen=True)

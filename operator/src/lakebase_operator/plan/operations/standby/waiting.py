@@ -23,6 +23,7 @@ from lakebase_operator.plan.model import JobState, RemoveJob, Request, RequestKi
 from lakebase_operator.plan.operations.standby.identity import is_promoted_from, is_promotion_of, promoted_uuid
 from lakebase_operator.plan.operations.standby.jobs import follow_job
 from lakebase_operator.plan.operations.standby.logins import follow_logins, take_logins
+from lakebase_operator.plan.operations.standby.outline import own_outline
 from lakebase_operator.plan.operations.standby.standby_status import describe_standby
 from lakebase_operator.plan.operations.standby.step_types import (
     STANDBY_JOB,
@@ -32,6 +33,7 @@ from lakebase_operator.plan.operations.standby.step_types import (
     no_stream,
 )
 from lakebase_operator.resources.backup import VERIFICATION_JOB
+from lakebase_operator.resources.outline import differences_in
 
 LOOK_MS = 60_000
 JOB_MS_MAX = 300_000
@@ -143,7 +145,7 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     observed, age_ms = draft.observed, draft.since_ms(state.looked_ms or state.since_ms)
     is_due = state.is_look_due or age_ms >= LOOK_MS or not state.looked_ms or state.generation != observed.generation
     key = f"look-{state.looked_ms}-{observed.generation}-{age_ms // JOB_MS_MAX}"
-    job = follow_job(draft, STANDBY_JOB, StreamLookJob(declared, key) if is_due else None)
+    job = follow_job(draft, STANDBY_JOB, StreamLookJob(declared, key, outline=own_outline(draft)) if is_due else None)
     has_failed = age_ms >= FIRST_LOOK_MS_MAX if job is None else job.state is JobState.FAILED
     # A new resource waits for the stream, since the authority may be left from an earlier move in the same direction.
     is_own = is_promotion_of(declared, draft.cluster.metadata.uid, observed.identity_hint)
@@ -159,6 +161,7 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
         state = state.but(look_problem="", reach=_reach(job.message))
     except ValueError as error:
         return state.but(look_problem=str(error)[:REASON_CHARACTERS])
+    state = state.but(manifest_differences=differences_in(job.message))
     by = state.reach.sealed_by if state.reach else ""
     asked = promoted_uuid(declared, draft.cluster.metadata.uid, observed.request.id) if observed.request else ""
     if not by or by not in (state.cluster, observed.identity_hint, asked):
