@@ -94,15 +94,23 @@ def test_free_space_is_found_after_a_clean_stop(shared: SharedCluster) -> None:
 
 @pytest.mark.promise("A new compute reuses the free space of tables")
 def test_free_space_is_found_after_a_crash_some_time_after_a_checkpoint(shared: SharedCluster) -> None:
-    """PostgreSQL writes the free-space map at its checkpoint, and the agent hands it in a moment later."""
-    with shared.turn():
+    """PostgreSQL writes the free-space map at its checkpoint, and the agent hands it in a moment later.
+
+    Regression: a replica began with the maps as of that checkpoint's start, so it lacked the last VACUUM that it did not replay.
+    """
+    with shared.turn() as cluster:
         writer = shared.primary()
         with writer.connect() as connection:
+            connection.execute("create extension pg_freespacemap")
             connection.execute("checkpoint")
             blocks = make_half_empty_table(connection)
             before = writer.figure("free_space_maps_handed_in_total")
             connection.execute("checkpoint")
             wait_handed_in(writer, before)
+            room = "select sum(avail) from pg_freespace('t')"
+            with shared.start_replica().connect() as reader:
+                assert number(reader, room) == number(connection, room) > 0
+        cluster.end_computes(but=writer)
 
         writer = shared.cold_start()
 

@@ -1,7 +1,9 @@
-"""`CREATE DATABASE ... STRATEGY FILE_COPY`: one WAL record that creates as many pages as the source database has.
+"""Copies of databases. With `STRATEGY FILE_COPY`, one WAL record creates as many pages as the source database has.
 
 `test_cold_start.py` checks both strategies after a cold start; the page server's own tests have crashes in the middle of a copy.
 """
+
+from dataclasses import replace
 
 import pytest
 
@@ -9,6 +11,7 @@ from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import amcheck, number
 from lakebase_testing.storage_faults import storage_outage
+from lakebase_testing.unlogged import assert_indexes_find_the_row, create_unlogged, fill_unlogged
 from lakebase_testing.waiting import wait_for
 
 _MIB = 1 << 20
@@ -76,3 +79,42 @@ def test_a_database_copy_may_exceed_the_memory_of_a_page_server() -> None:
         writer = cluster.start_writer({"autovacuum": "off"})
         assert _rows(writer, "second") == expected
         amcheck(writer.port, ["second"])
+
+
+@pytest.mark.promise("A copied database has the unlogged tables, indexes and sequences of its template")
+def test_a_copy_has_the_unlogged_relations_of_its_template() -> None:
+    """Regression: after a start, the first pages of an unlogged index have the LSN of its init fork. `WAL_LOG` writes their
+    copies before it makes that fork, so they passed for logged pages, and were evicted although no page server had them. And
+    the init fork of a `bloom` index was in no WAL, so a start lost it.
+    """
+    settings = PageServiceSettings(shards=1, drop_writes="always", hot_blocks=False)
+    parameters = {"autovacuum": "off", "shared_buffers": "512kB"}
+    rows = 3000
+    with LocalCluster(members=1, page_service=settings) as cluster:
+        writer = cluster.start_writer(parameters)
+        with writer.connect() as connection:
+            connection.execute("create database source")
+        with writer.connect("source") as connection:
+            create_unlogged(connection, "u")
+        writer.process.kill()
+        cluster.page_service = replace(settings, evict="always")
+        writer = cluster.start_writer(parameters)
+        with writer.connect("source") as connection:
+            fill_unlogged(connection, "u", rows)
+
+        for strategy in ("wal_log", "file_copy"):
+            with writer.connect() as connection:
+                connection.execute(f"create database {strategy} template source strategy {strategy}".encode())
+            with writer.connect(strategy) as connection:
+                assert_indexes_find_the_row(connection, "u")
+                assert number(connection, "select nextval('u_id_seq')") == rows + 1
+        with writer.connect("wal_log") as connection:
+            connection.execute("alter table u set logged")
+        writer.process.kill()
+
+        cluster.page_service = settings
+        writer = cluster.start_writer(parameters)
+        with writer.connect("wal_log") as logged, writer.connect("file_copy") as emptied:
+            assert_indexes_find_the_row(logged, "u")
+            fill_unlogged(emptied, "u", 100)
+            assert_indexes_find_the_row(emptied, "u")

@@ -147,23 +147,6 @@ def test_older_versions_count_as_part_of_the_cache(shared: SharedCluster) -> Non
             assert primary.figure("cached_blocks") * 8192 <= bytes_on_disk(primary), "dropped tables are still counted"
 
 
-def test_copy_of_a_database_has_its_unlogged_index(shared: SharedCluster) -> None:
-    """After a start, the index's first page has the LSN of its init fork. Its copy is in no WAL, and must not be dropped."""
-    with shared.turn():
-        with shared.primary().connect() as connection:
-            connection.execute("create database original")
-        with shared.primary().connect("original") as connection:
-            connection.execute("create unlogged table t (id int primary key)")
-        primary = shared.cold_start()
-        with primary.connect("original") as connection:
-            connection.execute("insert into t select generate_series(1, 30000)")
-        with primary.connect() as connection:
-            connection.execute("create database copied template original")
-
-        with primary.connect("copied") as connection:
-            assert number(connection, "select id from t where id = 77") == 77
-
-
 @pytest.mark.promise("A slow disk gets no pages that page servers have, and every read gets the newest version")
 @pytest.mark.skipif(not is_root(), reason="needs root")
 def test_writes_are_dropped_only_while_the_disk_is_slow(shared: SharedCluster) -> None:

@@ -2,6 +2,7 @@
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
+use layers::{Key, KeyKind, Metadata};
 use shard::Advisory;
 use wal::{Fork, RelFileLocator};
 
@@ -23,6 +24,12 @@ pub struct FreeSpaceFiles {
     pub useless: Vec<String>,
     /// Paths of maps that exceed [`MAP_BYTES_MAX`].
     pub left_out: Vec<String>,
+}
+
+/// Whether a metadata value is a free-space map.
+pub fn is_free_space_map((key, value): &(Key, Vec<u8>)) -> bool {
+    matches!(key.kind(), Ok(KeyKind::Metadata(Metadata::Advisory(_))))
+        && Advisory::from_bytes(value).is_ok_and(|file| free_space_map_of(&file.name).is_some())
 }
 
 /// Sorts the free-space maps among the advisory files.

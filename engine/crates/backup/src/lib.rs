@@ -28,7 +28,7 @@ mod transaction_ids;
 
 pub use checkpoint_record::{CheckpointRecord, CheckpointRecordError, LastCheckpoint};
 pub use free_space::{FreeSpaceError, compact_free_space, expand_free_space, free_space_map_of};
-pub use free_space_files::MAP_BYTES_MAX;
+pub use free_space_files::{MAP_BYTES_MAX, is_free_space_map};
 pub use plan::{Contents, Plan, PlanError, SmallFile, Source, files_outside_wal, plan};
 pub use relations::{RelationError, RelationFile, RelationPages};
 pub use replica::{ReplicaSource, plan_replica};

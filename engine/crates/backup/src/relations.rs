@@ -34,8 +34,8 @@ pub struct RelationFile {
 pub enum RelationPages {
     /// The page service has them, under the file's relation and fork.
     Service,
-    /// A local copy of the init fork's blocks: the relation is unlogged and starts empty (`reinit.c`). Its pages exist only
-    /// locally from then on, and are never fetched.
+    /// A local copy of the init fork's blocks, which is never fetched again: the main fork of an unlogged relation, which starts
+    /// empty (`reinit.c`), or the init fork itself on a replica.
     CopyOfInit,
 }
 
@@ -44,7 +44,8 @@ pub enum RelationPages {
 pub(crate) enum Unlogged {
     /// An empty main fork, copied from the init fork, because no recovery will make it.
     Begin,
-    /// Only the init fork. Recovery removes all other forks, and copies the init fork at its end (`reinit.c`).
+    /// Only the init fork. Recovery removes all other forks, and copies the init fork at its end (`reinit.c`). That must work while
+    /// page servers are away, so the fork is local from the start.
     InitOnly,
 }
 
@@ -107,10 +108,9 @@ pub(crate) fn relation_files(
         };
         match forks.get(&Fork::Init) {
             Some(&blocks) if blocks > segment_blocks => return Err(RelationError::InitFork { relation, blocks }),
+            Some(&blocks) if unlogged == Unlogged::InitOnly => add(Fork::Init, blocks, RelationPages::CopyOfInit),
             Some(&blocks) => {
-                if unlogged == Unlogged::Begin {
-                    add(Fork::Main, blocks, RelationPages::CopyOfInit);
-                }
+                add(Fork::Main, blocks, RelationPages::CopyOfInit);
                 add(Fork::Init, blocks, RelationPages::Service);
             }
             None => forks.into_iter().for_each(|(fork, blocks)| add(fork, blocks, RelationPages::Service)),
@@ -214,6 +214,7 @@ mod tests {
         let files = relation_files(forks, &databases, SEGMENT_BLOCKS, Unlogged::InitOnly).expect("a plan");
         let paths: Vec<_> = files.iter().map(|file| &*file.path).collect();
         assert_eq!(vec!["base/5/16384_init", "global/1262"], paths);
+        assert_eq!(RelationPages::CopyOfInit, files[0].pages);
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub use crate::{
     limits::{CacheLimits, DropWrites, Evict, LagLimits},
     metrics::register_metrics,
     pages::{BaseBackup, BaseBackupError, LogTooShort, PagesCommand, PagesThread, UploadedFiles, UploadedMaps},
-    replica_base::{ReplicaBase, ReplicaBaseError},
+    replica_base::{InitForks, ReplicaBase, ReplicaBaseError},
     slot_wal::{SlotWal, SlotWalFetch},
     view::{CacheView, WorkingSetQuery},
 };

@@ -296,7 +296,7 @@ async fn run(mut commands: mpsc::Receiver<PagesCommand>, metadata_connections: A
                 let client = client.clone();
                 driver::spawn(async move {
                     let result = match client {
-                        Some(client) => read(&client, &reads).await,
+                        Some(client) => read(&client, &reads).await.map_err(BaseBackupError::from),
                         None => Err(BaseBackupError::Over),
                     };
                     let _receiver_gone = reply.try_send(result);
@@ -457,7 +457,8 @@ async fn slots(client: &PageClient, at: Lsn) -> Result<Slots, String> {
     Slots::of_metadata(answer.map_err(|error| error.to_string())?.values).map_err(|error| error.to_string())
 }
 
-async fn read(client: &PageClient, reads: &[BlockRead]) -> Result<Vec<Vec<u8>>, BaseBackupError> {
+/// Fetches the pages of each of the `reads`.
+pub(crate) async fn read(client: &PageClient, reads: &[BlockRead]) -> Result<Vec<Vec<u8>>, PageError> {
     let deadline = now().after(BASE_BACKUP_LIMIT);
     let mut pages = Vec::with_capacity(reads.len());
     for portion in reads.chunks(READS_AT_ONCE) {

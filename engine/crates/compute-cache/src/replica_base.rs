@@ -3,16 +3,20 @@
 //! The order matters: the newest metadata name the last checkpoint, then a lease keeps its redo position, and only then
 //! everything is read as of that position.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use backup::{CheckpointRecord, CheckpointRecordError, LastCheckpoint, PlanError};
+use backup::{
+    CheckpointRecord, CheckpointRecordError, Contents, LastCheckpoint, PlanError, RelationPages, is_free_space_map,
+};
 use compute_proposer::{Greeting, TailError, fetch_tail};
 use driver::now;
 use futures_util::{TryFutureExt, future::try_join3};
-use pageclient::{Cause, ForkLengths, Metadata, PageClient, PageError};
+use pageclient::{BlockRead, Cause, ForkLengths, Metadata, PageClient, PageError};
+use pgtypes::Lsn;
+use wal::{Fork, RelFileLocator};
 use wire::page::{NEWEST, PageErrorCode};
 
-use crate::cache::LEASE_SECONDS;
+use crate::{cache::LEASE_SECONDS, pages::read};
 
 /// Longest time for one request of a base backup. After that the agent reports the delay and asks again.
 pub const BASE_BACKUP_LIMIT: Duration = Duration::from_secs(10);
@@ -24,8 +28,40 @@ pub struct ReplicaBase {
     pub checkpoint: CheckpointRecord,
     /// The lengths of all forks of all relations.
     pub lengths: ForkLengths,
-    /// All values that are not pages of relations.
+    /// All values that are not pages of relations. The free-space maps among them are the newest ones.
     pub metadata: Metadata,
+    pub init_forks: InitForks,
+}
+
+/// The pages of the init fork of each unlogged relation.
+#[derive(Debug)]
+pub struct InitForks(BTreeMap<RelFileLocator, Vec<u8>>);
+
+impl InitForks {
+    /// The contents of the files that begin as copies of init forks, in the order of the plan.
+    ///
+    /// # Panics
+    /// The plan was not made from the same [`ReplicaBase`].
+    pub fn in_order_of(mut self, plan: &Contents) -> Vec<Vec<u8>> {
+        let copies = plan.relations.iter().filter(|file| file.pages == RelationPages::CopyOfInit);
+        copies.map(|file| self.0.remove(&file.relation).expect("the plan has the same lengths")).collect()
+    }
+
+    async fn fetch(client: &PageClient, lengths: &ForkLengths, at: Lsn) -> Result<InitForks, PageError> {
+        let forks = lengths.forks.iter().filter(|fork| fork.fork == Fork::Init);
+        let reads: Vec<BlockRead> = forks
+            .map(|fork| BlockRead {
+                relation: fork.relation,
+                fork: Fork::Init,
+                first_block: 0,
+                count: fork.blocks,
+                request_lsn: at,
+                not_modified_since: at,
+            })
+            .collect();
+        let pages = read(client, &reads).await?;
+        Ok(InitForks(reads.iter().map(|read| read.relation).zip(pages).collect()))
+    }
 }
 
 /// Why a replica cannot start, perhaps only for now.
@@ -54,7 +90,7 @@ pub enum ReplicaBaseError {
     Over,
 }
 
-/// Fetches the last checkpoint, and the relation lengths and metadata as of its redo position.
+/// Fetches the last checkpoint, and the relation lengths, metadata and init forks as of its redo position.
 ///
 /// # Errors
 /// See [`ReplicaBaseError`]; a later attempt may succeed.
@@ -65,7 +101,8 @@ pub async fn replica_base(
 ) -> Result<ReplicaBase, ReplicaBaseError> {
     let deadline = now().after(BASE_BACKUP_LIMIT);
     let newest = client.metadata_without_slrus(NEWEST, deadline).await?;
-    let place = LastCheckpoint::of(newest.values)?;
+    let (newest_maps, newest): (Vec<_>, Vec<_>) = newest.values.into_iter().partition(is_free_space_map);
+    let place = LastCheckpoint::of(newest)?;
     // An import ends with a clean stop. Its checkpoint record lies before the log, and before everything that shards have.
     client.take_lease(place.redo, LEASE_SECONDS, deadline).await.map_err(|error| match error.cause {
         Cause::Server { code: PageErrorCode::BelowHorizon, .. } => ReplicaBaseError::NoCheckpoint(error),
@@ -74,6 +111,11 @@ pub async fn replica_base(
     let lengths = client.sizes(place.redo, deadline).map_err(ReplicaBaseError::from);
     let metadata = client.metadata(place.redo, deadline).map_err(ReplicaBaseError::from);
     let record = fetch_tail(safekeepers, greeting, place.bytes_begin(), place.end).map_err(ReplicaBaseError::from);
-    let (lengths, metadata, record) = try_join3(lengths, metadata, record).await?;
-    Ok(ReplicaBase { checkpoint: place.read(&record)?, lengths, metadata })
+    let (lengths, mut metadata, record) = try_join3(lengths, metadata, record).await?;
+    // Maps are uploaded after the checkpoint that wrote them. Those as of its redo position lack the VACUUMs since the checkpoint
+    // before, which the replica does not replay.
+    metadata.values.retain(|value| !is_free_space_map(value));
+    metadata.values.extend(newest_maps);
+    let init_forks = InitForks::fetch(client, &lengths, place.redo).await?;
+    Ok(ReplicaBase { checkpoint: place.read(&record)?, lengths, metadata, init_forks })
 }

@@ -16,9 +16,8 @@
 //! `handover.rs` (clients' connections), `backend.rs`, `running_transactions.rs`, `shared_buffers.rs` and `activity.rs`
 //! (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `pooled.rs` (the settings of the pooler's clients),
 //! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `sequences.rs` (a clean stop),
-//! `skipped_replay.rs` (replicas), `slow_disk.rs` (dropped writes),
-//! `wal_budget.rs` and `temporary.rs`
-//! (the budgets of the disk), `trust.rs` (start).
+//! `skipped_replay.rs` and `free_space.rs` (replicas), `init_forks.rs` (unlogged indexes), `slow_disk.rs` (dropped writes),
+//! `wal_budget.rs` and `temporary.rs` (the budgets of the disk), `trust.rs` (start).
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(dead_code, reason = "hooks and constructor would replace the test program's own system calls"))]
 
@@ -29,16 +28,19 @@ mod detail;
 #[cfg(not(test))]
 mod detours;
 pub mod fd_table;
+mod free_space;
 pub mod futex;
 #[cfg(not(test))]
 mod guard;
 mod handover;
 #[cfg(not(test))]
 mod hooks;
+mod init_forks;
 pub mod lease;
 #[cfg(not(test))]
 mod mirror_session;
 mod names;
+mod open_relation;
 mod own_commit;
 mod page;
 pub mod paths;
@@ -83,6 +85,8 @@ extern "C" fn start(argument_count: core::ffi::c_int, arguments: *const *mut cor
             unsafe { trust::answer_challenge(argument_count, arguments) };
             pooled::prepare();
             skipped_replay::prepare();
+            free_space::prepare();
+            init_forks::prepare();
             mirror_session::prepare();
             server::set(server);
         }

@@ -8,6 +8,7 @@ use crate::{
     backend::{Backend, Call},
     bulk_writer,
     futex::{self, KeepErrno, Wait, set_errno},
+    init_forks,
     page::{self, BytesAt},
     report,
     server::{Server, ring},
@@ -18,8 +19,8 @@ use core::{cell::Cell, ffi::c_int, ptr::NonNull, sync::atomic::AtomicU32, sync::
 use libc::{off_t, ssize_t};
 use std::time::{Duration, Instant};
 use vfs_abi::blocks::{
-    BLOCK_BYTES, BlockMap, Blocked, EVICT_ALWAYS, FILE_BLOCKS_MAX, FileKey, FileRef, Hold, Kind, MapFull, Purpose,
-    Requested, Signals, Word, WriteClaim, WriteOutcome,
+    BLOCK_BYTES, BlockMap, Blocked, EVICT_ALWAYS, FILE_BLOCKS_MAX, FileKey, FileRef, Hold, INIT_FORK, Kind, MAIN_FORK,
+    MapFull, Purpose, Requested, Signals, Word, WriteClaim, WriteOutcome,
 };
 use vfs_abi::{
     slow_disk::Relief,
@@ -45,6 +46,8 @@ const FULL_CACHE: &[u8] =
 thread_local! {
     /// When this process found the cache full, and the map's word for room at that time. It counts over all its writes.
     static FULL_SINCE: Cell<Option<(u32, Instant)>> = const { Cell::new(None) };
+    /// The relation that this process has created last, and the bytes of WAL that the process had inserted by then.
+    static CREATED: Cell<Option<(FileRef, u64)>> = const { Cell::new(None) };
 }
 
 /// What a server needs for relation files.
@@ -117,10 +120,18 @@ impl Relations {
         server.refuse_asynchronous_reads();
         let _deferred = self.backend.defer_signals();
         let created = flags & (libc::O_CREAT | libc::O_EXCL) == libc::O_CREAT | libc::O_EXCL;
-        self.map.open_file(key, created, || has_name(fd), &Futexes(server)).map_err(|full| {
+        let file = self.map.open_file(key, created, || has_name(fd), &Futexes(server)).map_err(|full| {
             report::line(format_args!("cannot open a relation file: {full}"));
             libc::ENFILE
-        })
+        })?;
+        if created && key.segment == 0 && !self.backend.is_startup() {
+            match key.fork {
+                MAIN_FORK => CREATED.set(file.map(|file| (file, self.backend.own_wal().0))),
+                INIT_FORK => init_forks::note_created(key),
+                _ => {}
+            }
+        }
+        Ok(file)
     }
 
     /// Reads `count` bytes at `offset` through `call`, once all their blocks are local. Returns all bytes up to the end of the
@@ -382,6 +393,9 @@ impl Relations {
             return if self.extend(server, fd, offset + count as off_t) == 0 { count as ssize_t } else { -1 };
         }
         bulk_writer::pause(server, Call::RelationWrite);
+        if bytes_at.is_some() {
+            self.notice_unlogged_copy(file);
+        }
         let signals = Futexes(server);
         let whole = (offset as u64).is_multiple_of(BLOCK_BYTES) && count.is_multiple_of(BLOCK_BYTES);
         let hold = bytes_at.filter(|_| whole).and_then(|bytes_at| self.held_for(bytes_at, range, offset as u64));
@@ -427,10 +441,14 @@ impl Relations {
         let horizon = if bytes_at.is_some() { self.backend.horizon() } else { 0 };
         self.publish_replayed();
         self.publish_ended();
+        // A promotion copies every init fork, and must need neither a page server nor a scratch object for that.
+        let is_init_fork = self.map.key_of(file.slot).fork == INIT_FORK;
         for block in range.first..range.end {
             let start = u64::from(block) * BLOCK_BYTES;
             let outcome = if written_end < (start + BLOCK_BYTES).min(offset as u64 + count) {
                 WriteOutcome::NotWritten
+            } else if is_init_fork {
+                WriteOutcome::Pinned
             } else {
                 match bytes_at {
                     // Only a block that was written completely can be inspected.
@@ -448,6 +466,18 @@ impl Relations {
         }
         self.evict_if_always(server, fd, range);
         result
+    }
+
+    /// Before a write: marks the relation as unlogged if this process has created it, and has inserted no WAL since.
+    ///
+    /// `CREATE DATABASE` copies the main fork of an unlogged relation before it makes the init fork, and pages of indexes keep LSNs
+    /// that look real: those of the template's init fork, or GiST's counter. But it extends the file before it copies any page, and
+    /// for a logged relation it has logged the file's creation by then (`RelationCreateStorage`, storage.c).
+    #[inline]
+    fn notice_unlogged_copy(&self, file: FileRef) {
+        if CREATED.get() == Some((file, self.backend.own_wal().0)) {
+            self.map.mark_unlogged(file);
+        }
     }
 
     /// Whether one of the pages that are about to be written contains data that a running transaction or VACUUM may read again

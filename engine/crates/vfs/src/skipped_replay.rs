@@ -10,12 +10,13 @@ mod postgres;
 
 use crate::{
     futex,
+    open_relation::{Locator, MAIN_FORK, VISIBILITY_FORK},
     relation::{FIRST_USER_OBJECT, Futexes},
     server::{self, Server},
 };
 use core::sync::atomic::{AtomicPtr, AtomicU64, Ordering::Relaxed};
 use duties::{Duties, MANAGERS};
-use postgres::{Block, EXTENDS_BY_HOLE, LOOKS_FOR_BUFFER, MAIN_FORK, MAP_FORK, Record, Recovery, Redo};
+use postgres::{Block, EXTENDS_BY_HOLE, LOOKS_FOR_BUFFER, Record, Recovery, Redo};
 use std::sync::OnceLock;
 use vfs_abi::{
     SKIP_ALWAYS, SKIP_NEVER,
@@ -39,6 +40,8 @@ static BEHIND_UNTIL_NS: AtomicU64 = AtomicU64::new(0);
 /// The WAL that had been received at a moment, and that moment.
 static BACKLOG_LSN: AtomicU64 = AtomicU64::new(0);
 static BACKLOG_SINCE_NS: AtomicU64 = AtomicU64::new(0);
+/// The relation and the block to which a replayed record has last added rows.
+static LAST_FILLED: AtomicU64 = AtomicU64::new(0);
 
 /// Puts [`redo`] in front of PostgreSQL's redo functions. The constructor calls this once.
 pub fn prepare() {
@@ -89,7 +92,22 @@ unsafe extern "C" fn redo(reader: *mut u8) {
         unreachable!("only these managers lead here")
     };
     // SAFETY: the caller's argument.
-    unsafe { earlier[place](reader) }
+    unsafe { earlier[place](reader) };
+    if server::get().is_some_and(|server| server.facts.major == 17) {
+        keep_free_space(recovery, record);
+    }
+}
+
+/// After the redo of a record that adds rows: keeps its change of the free-space map. With checksums, PostgreSQL 17 takes that change
+/// for a hint and drops it with the buffer, so the map would go on naming the room of the primary's last image.
+fn keep_free_space(recovery: &Recovery, record: Record<'_>) {
+    if duties::duties(record.manager, record.info, record.data).is_some_and(|duties| duties.fills)
+        && let Some(block) = record.blocks().next().filter(|block| block.locator.relation >= FIRST_USER_OBJECT)
+        && let filled = u64::from(block.locator.relation) << 32 | u64::from(block.number)
+        && LAST_FILLED.swap(filled, Relaxed) != filled
+    {
+        recovery.keep_free_space(block);
+    }
 }
 
 /// One record on a replica that may skip.
@@ -146,7 +164,7 @@ impl<'a> Replay<'a> {
     fn duties(&self) -> Option<Duties> {
         let is_covered = |block: &Block| {
             block.locator.relation >= FIRST_USER_OBJECT
-                && (block.fork == MAIN_FORK || block.fork == MAP_FORK && !block.applies_image)
+                && (block.fork == MAIN_FORK || block.fork == VISIBILITY_FORK && !block.applies_image)
         };
         let has_blocks = (1..=BLOCKS_MAX).contains(&self.blocks().count()) && self.record.blocks().all(is_covered);
         duties::duties(self.record.manager, self.record.info, self.record.data).filter(|_| has_blocks)
@@ -154,7 +172,7 @@ impl<'a> Replay<'a> {
 
     /// The file of a block, unless replay has yet to create it, and the block's number in it.
     fn place(&self, block: &Block) -> Option<(FileRef, u32)> {
-        let postgres::Locator { tablespace, database, relation } = block.locator;
+        let Locator { tablespace, database, relation } = block.locator;
         let key = FileKey { tablespace, database, relation, fork: 0, segment: block.number / FILE_BLOCKS_MAX };
         Some((self.map.find_file(&key, &Futexes(self.server))?, block.number % FILE_BLOCKS_MAX))
     }
@@ -199,8 +217,9 @@ impl<'a> Replay<'a> {
         if duties.set_bits != 0 {
             recovery.change_visibility(first, 0, duties.set_bits, end_lsn);
         }
-        if let Some(bytes) = duties.free_bytes {
-            recovery.record_free_space(first, bytes);
+        // Only the page could tell its free space. An insert reads every page for which the map names too much.
+        if duties.fills || duties.set_bits != 0 {
+            recovery.forget_free_space(first, duties.set_bits != 0);
         }
         self.server.area.skipped_records.fetch_add(1, Relaxed);
         true

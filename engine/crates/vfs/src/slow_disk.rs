@@ -17,13 +17,12 @@ use core::{
     sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
 };
 use vfs_abi::{
-    blocks::{BLOCK_BYTES, FileKey, FileRef, Kind},
+    blocks::{BLOCK_BYTES, FileKey, FileRef, Kind, MAIN_FORK},
     slow_disk::Relief,
 };
 
 /// While the disk is quick, one read in this many is timed: that takes a system call, which is a third of a cached read.
 const READS_PER_SAMPLE: u32 = 64;
-const MAIN_FORK: u32 = 0;
 
 static READS: AtomicU32 = AtomicU32::new(0);
 /// Whether the last read that could have been diverted was.
@@ -123,8 +122,7 @@ pub fn drops(
 
 /// Whether a block is one of users' data, whose writes may be dropped and whose reads may be diverted.
 ///
-/// Logins need the catalogs while page servers are away. The first page of an unlogged index has the LSN of its init fork, and a
-/// copy of its database writes that page before it makes the fork.
+/// While page servers are away, logins need the catalogs, and the planner needs the first page of each index.
 fn may_leave_disk(key: FileKey, block: u32) -> bool {
     key.relation >= FIRST_USER_OBJECT && key.fork == MAIN_FORK && block != 0
 }

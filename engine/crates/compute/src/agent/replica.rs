@@ -185,7 +185,8 @@ impl Agent {
         restore::discard_pgdata(&pgdata)?;
         let draft = draft_path(&pgdata, random()?);
         let user = self.settings.user.as_ref();
-        write_pgdata(&contents, &[], &[], &draft, &pgdata, user, &self.mailbox.interrupted)?;
+        let init_pages = base.init_forks.in_order_of(&contents);
+        write_pgdata(&contents, &[], &init_pages, &draft, &pgdata, user, &self.mailbox.interrupted)?;
         let blocks = initial_block_map(&contents, &base.lengths.gaps, place.redo, service.evict)?;
         let uploader = AdvisoryUploader::after_cold_start(&pgdata, &contents.useless_maps, self.settings.user.as_ref())
             .map_err(|source| RestoreError::Io { path: pgdata.clone(), source })?;

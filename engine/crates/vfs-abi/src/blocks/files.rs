@@ -11,8 +11,9 @@ use super::{
     word::{Kind, Word},
 };
 
-/// Fork number of init forks (`INIT_FORKNUM`, relpath.h).
-const INIT_FORK: u32 = 3;
+/// `MAIN_FORKNUM` and `INIT_FORKNUM` (relpath.h).
+pub const MAIN_FORK: u32 = 0;
+pub const INIT_FORK: u32 = 3;
 
 /// Name of a relation file: one segment of one fork.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -166,9 +167,16 @@ impl<'a> BlockMap<'a> {
         })
     }
 
-    /// Whether the file in a slot belongs to a relation with an init fork.
+    /// Whether the file in a slot belongs to a relation that has an init fork, or is about to get one.
     pub fn is_of_unlogged_relation(&self, slot: u32) -> bool {
         self.slot_word(slot, slot::UNLOGGED).load(Acquire) != 0
+    }
+
+    /// Marks a relation as unlogged before it has an init fork. `file` is its only file so far, and none of its blocks is written.
+    pub fn mark_unlogged(&self, file: FileRef) {
+        if self.is_current(file) {
+            self.slot_word(file.slot, slot::UNLOGGED).store(1, SeqCst);
+        }
     }
 
     /// Adds a file whose blocks below `absent_below` are not local. `unlogged`: its relation is.
@@ -332,25 +340,28 @@ impl<S: Signals> Locked<'_, '_, S> {
         set(slot::FORK, key.fork);
         set(slot::SEGMENT, key.segment);
         set(slot::ABSENT_BELOW, absent_below);
-        let init = FileKey { fork: INIT_FORK, segment: 0, ..*key };
-        set(slot::UNLOGGED, u32::from(unlogged || key.fork == INIT_FORK || self.find(&init).is_some()));
+        let mut firsts =
+            [MAIN_FORK, INIT_FORK].into_iter().filter_map(|fork| self.find(&FileKey { fork, segment: 0, ..*key }));
+        let unlogged = unlogged || key.fork == INIT_FORK || firsts.any(|file| map.is_of_unlogged_relation(file.slot));
+        set(slot::UNLOGGED, unlogged.into());
         let bucket = map.bucket(key);
         set(slot::NEXT, bucket.load(Relaxed));
         bucket.store(slot + 1, Relaxed);
         // An odd incarnation means that the slot is in use. Store it last, so that an old reference never matches the new file.
         let incarnation = map.slot_word(slot, slot::INCARNATION).load(Relaxed).wrapping_add(1);
         map.slot_word(slot, slot::INCARNATION).store(incarnation, SeqCst);
-        if key.fork == INIT_FORK {
-            self.mark_unlogged(key);
+        if unlogged {
+            self.mark_all_unlogged(key);
         }
         Ok(FileRef { slot, incarnation })
     }
 
-    /// Marks all files of a relation that gets an init fork: it is unlogged, and its pages are in no WAL.
-    fn mark_unlogged(&self, init: &FileKey) {
+    /// Marks all files of an unlogged relation: their pages are in no WAL. `FILE_COPY` creates them in any order, so the segments
+    /// after a missing one are marked when that one is created.
+    fn mark_all_unlogged(&self, key: &FileKey) {
         for fork in [0, 2] {
             for segment in 0.. {
-                let Some(file) = self.find(&FileKey { fork, segment, ..*init }) else { break };
+                let Some(file) = self.find(&FileKey { fork, segment, ..*key }) else { break };
                 self.map.slot_word(file.slot, slot::UNLOGGED).store(1, SeqCst);
             }
         }

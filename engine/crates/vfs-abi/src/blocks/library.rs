@@ -78,7 +78,7 @@ pub enum WriteOutcome {
     },
     /// The whole block was written, with bytes that are in no WAL.
     Unlogged,
-    /// A part of the block was written, as the caller wanted. It must stay.
+    /// The block must stay: only a part of it was written, as the caller wanted, or it belongs to an init fork.
     Pinned,
     /// The write failed, or wrote only a part of the block.
     NotWritten,

@@ -24,7 +24,7 @@ mod word;
 
 pub use agent::FillRequest;
 pub use eviction::{Candidate, ClockHand, EvictRun, Lack, Reach};
-pub use files::{FileKey, FileRef, MapFull};
+pub use files::{FileKey, FileRef, INIT_FORK, MAIN_FORK, MapFull};
 pub use layout::{
     BLOCK_BYTES, CHUNK_BLOCKS, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HEADER_WORDS, Layout, LayoutFault, MAP_MAGIC,
     RING_ENTRIES,

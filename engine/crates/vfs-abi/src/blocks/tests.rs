@@ -599,6 +599,22 @@ fn unlogged_blocks_are_not_evicted_without_a_copy() {
     assert_eq!(0, map.present_blocks());
 }
 
+#[test]
+fn every_file_of_an_unlogged_relation_is_marked_in_any_order_of_creation() {
+    let region = Region::new(8, 8);
+    let (map, signals) = (region.map(), Alone::default());
+    let create = |relation, fork, segment| {
+        map.open_file(&FileKey { fork, segment, ..key(relation) }, true, || true, &signals).unwrap().unwrap()
+    };
+    // `WAL_LOG` makes the init fork last.
+    map.mark_unlogged(create(1, 0, 0));
+    let (second, logged) = (create(1, 0, 1), create(2, 0, 0));
+    assert!(map.is_of_unlogged_relation(second.slot) && !map.is_of_unlogged_relation(logged.slot));
+    // `FILE_COPY` follows the order of the directory.
+    let files = [create(3, 0, 1), create(3, INIT_FORK, 0), create(3, 0, 0)];
+    assert!(files.iter().all(|file| map.is_of_unlogged_relation(file.slot)));
+}
+
 /// Evicts all blocks within `reach`, as the agent does with copies. Returns the runs as (first block, blocks, lack).
 fn spill(map: &BlockMap, reach: Reach) -> Vec<(u32, u32, Lack)> {
     let (signals, mut hand, mut runs) = (Alone::default(), ClockHand::default(), Vec::new());

@@ -3,8 +3,9 @@
 /// State of a block. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Local, and not to be evicted before it is written whole: a new block, which is a hole, or one whose write failed. Every
-    /// block that the base backup does not list starts in this state; that is why it is 0, the value of fresh memory.
+    /// Local, and not to be evicted before it is written whole: a new block, which is a hole, or one whose write failed. A written
+    /// block of an init fork stays in this state. Every block that the base backup does not list starts in it; that is why it is 0,
+    /// the value of fresh memory.
     Pinned = 0,
     /// Local, and counted as part of the cache.
     Present = 1,

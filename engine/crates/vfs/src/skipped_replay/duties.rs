@@ -13,9 +13,6 @@ pub const MANAGERS: [u8; 4] = [XLOG, HEAP2, HEAP, BTREE];
 const BOTH_BITS: u8 = 3;
 const FROZEN_BIT: u8 = 2;
 
-/// The room that a page is said to have once VACUUM has removed rows: enough for any row that is not toasted. An insert corrects it.
-const VACUUMED_FREE_BYTES: usize = 2048;
-
 /// All that the redo of a record does beside changing its blocks of the main fork.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Duties {
@@ -25,8 +22,8 @@ pub struct Duties {
     pub cleared_bits: [u8; 2],
     /// Bits of the visibility map to set for the record's block.
     pub set_bits: u8,
-    /// A guess of the free bytes in the record's first block, for the free-space map.
-    pub free_bytes: Option<usize>,
+    /// Whether the record adds rows to its first block, so that the free-space map may name too much room there.
+    pub fills: bool,
 }
 
 /// Whether a record is for hint bits. Without an image of its page it changes nothing, and page servers do not get it.
@@ -50,8 +47,7 @@ pub fn duties(manager: u8, info: u8, data: &[u8]) -> Option<Duties> {
     let xid = |at: usize| Some(u32::from_ne_bytes(*data.get(at..)?.first_chunk()?));
     let none = Duties::default();
     let clears = |first, last| Duties { cleared_bits: [first, last], ..none };
-    // The map has no room yet for a page that the record makes (`XLOG_HEAP_INIT_PAGE`).
-    let fills = |duties| Duties { free_bytes: (info & 0x80 == 0).then_some(0), ..duties };
+    let fills = |duties| Duties { fills: true, ..duties };
     Some(match (manager, kind(manager, info)) {
         // Images of pages.
         (XLOG, 0xA0 | 0xB0) => none,
@@ -63,12 +59,10 @@ pub fn duties(manager: u8, info: u8, data: &[u8]) -> Option<Duties> {
         (HEAP, 0x50) => none,
         (HEAP | HEAP2, 0x60) => clears(bits_if(7, 0, FROZEN_BIT)?, 0),
         (HEAP2, 0x50) => fills(clears(bits_if(0, 0, BOTH_BITS)?, 0)),
-        // The three kinds of PRUNE. The three highest flags say that rows were removed.
-        (HEAP2, 0x10..=0x30) => Duties {
-            conflict: if flag(1, 3)? { Some((xid(2)?, flag(1, 1)?)) } else { None },
-            free_bytes: (is_of_vacuum(manager, info) && data.get(1)? >> 5 != 0).then_some(VACUUMED_FREE_BYTES),
-            ..none
-        },
+        // The three kinds of PRUNE.
+        (HEAP2, 0x10..=0x30) => {
+            Duties { conflict: if flag(1, 3)? { Some((xid(2)?, flag(1, 1)?)) } else { None }, ..none }
+        }
         // VISIBLE.
         (HEAP2, 0x40) => Duties { conflict: Some((xid(0)?, flag(4, 2)?)), set_bits: data.get(4)? & BOTH_BITS, ..none },
         // DELETE. REUSE_PAGE, 0xD0, has a conflict, too, but no block.

@@ -1,7 +1,13 @@
 //! The parts of PostgreSQL's recovery that `skipped_replay.rs` reads and calls. Decides nothing.
 #![allow(unsafe_code, reason = "reads PostgreSQL's decoded records, and calls its functions")]
 
-use crate::trust::symbol;
+use crate::{
+    free_space::{self, BLOCKS_PER_VISIBILITY_PAGE, MARKS, SLOTS},
+    open_relation::{
+        EXCLUSIVE, FREE_SPACE_FORK, Locator, MAIN_FORK, NO_BACKEND, PAGE_HEADER, UPPER, VISIBILITY_FORK, ZERO_ON_ERROR,
+    },
+    trust::symbol,
+};
 use core::{
     ffi::{c_int, c_void},
     mem::transmute,
@@ -9,9 +15,6 @@ use core::{
 };
 use vfs_abi::blocks::BLOCK_BYTES;
 
-/// `MAIN_FORKNUM` and `VISIBILITYMAP_FORKNUM`.
-pub const MAIN_FORK: c_int = 0;
-pub const MAP_FORK: c_int = 2;
 /// Offsets of `record` and `decode_queue_tail` in `XLogReaderState`.
 const REPLAYED_RECORD: usize = 104;
 const NEWEST_RECORD: usize = 160;
@@ -19,15 +22,6 @@ const NEWEST_RECORD: usize = 160;
 const WILL_INIT: u8 = 0x40;
 /// `STANDBY_SNAPSHOT_PENDING`, from which on there may be queries (`InHotStandby`).
 const HOT_STANDBY: c_int = 2;
-/// `RBM_ZERO_ON_ERROR`, `BUFFER_LOCK_EXCLUSIVE` and `INVALID_PROC_NUMBER`.
-const ZERO_ON_ERROR: c_int = 3;
-const EXCLUSIVE: c_int = 2;
-const NO_BACKEND: c_int = -1;
-/// Bytes of a page's header, and the place of `pd_upper`, which is 0 in a new page.
-const PAGE_HEADER: usize = 24;
-const UPPER: usize = 14;
-/// `HEAPBLOCKS_PER_PAGE` (visibilitymap.c): two bits each.
-const BLOCKS_PER_MAP_PAGE: u32 = (BLOCK_BYTES as u32 - PAGE_HEADER as u32) * 4;
 
 /// Set while PostgreSQL lengthens a file for [`Recovery::extend_to`]: the zeros that it writes then are left as a hole.
 pub static EXTENDS_BY_HOLE: AtomicBool = AtomicBool::new(false);
@@ -36,15 +30,6 @@ pub static LOOKS_FOR_BUFFER: AtomicBool = AtomicBool::new(false);
 
 /// `rm_redo`, which gets the `XLogReaderState`.
 pub type Redo = unsafe extern "C" fn(*mut u8);
-
-/// `RelFileLocator`.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct Locator {
-    pub tablespace: u32,
-    pub database: u32,
-    pub relation: u32,
-}
 
 /// `DecodedBkpBlock`. PostgreSQL sets the other fields only if the block is in use.
 #[repr(C)]
@@ -148,7 +133,7 @@ pub struct Recovery {
     prefetch: unsafe extern "C" fn(*mut c_void, c_int, u32) -> Prefetched,
     evict: unsafe extern "C" fn(c_int, *mut bool) -> bool,
     resolve_conflict: unsafe extern "C" fn(u32, bool, Locator),
-    record_free_space: unsafe extern "C" fn(Locator, u32, usize),
+    set_free_space: unsafe extern "C" fn(*mut u8, c_int, u8) -> bool,
     read_buffer: unsafe extern "C" fn(Locator, c_int, u32, c_int, c_int) -> c_int,
     lock_buffer: unsafe extern "C" fn(c_int, c_int),
     init_page: unsafe extern "C" fn(*mut u8, usize, usize),
@@ -173,7 +158,7 @@ impl Recovery {
                 prefetch: transmute(symbol(c"PrefetchSharedBuffer")?),
                 evict: transmute(symbol(c"EvictUnpinnedBuffer")?),
                 resolve_conflict: transmute(symbol(c"ResolveRecoveryConflictWithSnapshot")?),
-                record_free_space: transmute(symbol(c"XLogRecordPageWithFreeSpace")?),
+                set_free_space: transmute(symbol(c"fsm_set_avail")?),
                 read_buffer: transmute(symbol(c"XLogReadBufferExtended")?),
                 lock_buffer: transmute(symbol(c"LockBuffer")?),
                 init_page: transmute(symbol(c"PageInit")?),
@@ -227,27 +212,46 @@ impl Recovery {
         }
     }
 
-    /// Tells the free-space map that a table's block has so many free bytes.
-    pub fn record_free_space(&self, block: &Block, bytes: usize) {
-        // SAFETY: the call of the redo functions.
-        unsafe { (self.record_free_space)(block.locator, block.number, bytes) };
+    /// Tells the free-space map that a table's block has no room. `is_marked`: VACUUM has to measure the block, unless an image of
+    /// the map follows (`free_space.rs`).
+    pub fn forget_free_space(&self, block: &Block, is_marked: bool) {
+        // SAFETY: the step of `XLogRecordPageWithFreeSpace`, and a field that the map does not use.
+        self.change_page(block, FREE_SPACE_FORK, free_space::leaf_of(block.number), |page| unsafe {
+            (self.set_free_space)(page, (block.number % SLOTS) as c_int, 0);
+            if is_marked {
+                *page.add(MARKS).cast::<u32>() |= free_space::mark_of(block.number);
+            }
+        });
+    }
+
+    /// Makes PostgreSQL write the page of the free-space map that describes a table's block before it evicts that page.
+    pub fn keep_free_space(&self, block: &Block) {
+        self.change_page(block, FREE_SPACE_FORK, free_space::leaf_of(block.number), |_| {});
     }
 
     /// Clears and sets bits of a table's block in the visibility map, for the record that ends at `end_lsn`.
     pub fn change_visibility(&self, block: &Block, cleared_bits: u8, set_bits: u8, end_lsn: u64) {
-        let (map_block, place) = (block.number / BLOCKS_PER_MAP_PAGE, block.number % BLOCKS_PER_MAP_PAGE);
-        // SAFETY: the steps of `visibilitymap_set` in recovery. The buffer is a shared one, pinned and locked.
+        let (number, place) = (block.number / BLOCKS_PER_VISIBILITY_PAGE, block.number % BLOCKS_PER_VISIBILITY_PAGE);
+        // SAFETY: the steps of `visibilitymap_set` in recovery.
+        self.change_page(block, VISIBILITY_FORK, number, |page| unsafe {
+            let (byte, shift) = (page.add(PAGE_HEADER + place as usize / 4), place % 4 * 2);
+            byte.write(byte.read() & !(cleared_bits << shift) | set_bits << shift);
+            // Also if the page was fetched with this change: only its write raises its horizon.
+            page.cast::<[u32; 2]>().write([(end_lsn >> 32) as u32, end_lsn as u32]);
+        });
+    }
+
+    /// Calls `change` with the bytes of a page in one of the two maps of the block's table. A page that is missing is made first.
+    fn change_page(&self, block: &Block, fork: c_int, number: u32, change: impl FnOnce(*mut u8)) {
+        // SAFETY: the calls of the redo functions. The buffer is a shared one, pinned and locked.
         unsafe {
-            let buffer = (self.read_buffer)(block.locator, MAP_FORK, map_block, ZERO_ON_ERROR, 0);
+            let buffer = (self.read_buffer)(block.locator, fork, number, ZERO_ON_ERROR, 0);
             (self.lock_buffer)(buffer, EXCLUSIVE);
             let page = self.buffer_pages.load(Relaxed).add((buffer - 1) as usize * BLOCK_BYTES as usize);
             if page.add(UPPER).cast::<u16>().read() == 0 {
                 (self.init_page)(page, BLOCK_BYTES as usize, 0);
             }
-            let (byte, shift) = (page.add(PAGE_HEADER + place as usize / 4), place % 4 * 2);
-            byte.write(byte.read() & !(cleared_bits << shift) | set_bits << shift);
-            // Also if the page was fetched with this change: only its write raises its horizon.
-            page.cast::<[u32; 2]>().write([(end_lsn >> 32) as u32, end_lsn as u32]);
+            change(page);
             (self.mark_dirty)(buffer);
             (self.release_buffer)(buffer);
         }

@@ -293,7 +293,7 @@ IS(XLogRegisterBlock, void(uint8, RelFileLocator *, ForkNumber, BlockNumber, con
 #include "access/nbtxlog.h"
 #include "access/visibilitymapdefs.h"
 #include "access/xlogutils.h"
-#include "storage/freespace.h"
+#include "storage/fsm_internals.h"
 #include "storage/smgr.h"
 EQUAL(sizeof(RmgrData), 64);
 AT(RmgrData, rm_redo, 8);
@@ -326,7 +326,7 @@ IS(smgrnblocks, BlockNumber (SMgrRelation, ForkNumber));
 IS(smgrzeroextend, void (SMgrRelation, ForkNumber, BlockNumber, int, bool));
 IS(PrefetchSharedBuffer, PrefetchBufferResult (SMgrRelation, ForkNumber, BlockNumber));
 IS(ResolveRecoveryConflictWithSnapshot, void (TransactionId, bool, RelFileLocator));
-IS(XLogRecordPageWithFreeSpace, void (RelFileLocator, BlockNumber, Size));
+IS(fsm_set_avail, bool (Page, int, uint8));
 IS(XLogReadBufferExtended, Buffer (RelFileLocator, ForkNumber, BlockNumber, ReadBufferMode, Buffer));
 IS(LockBuffer, void (Buffer, int));
 IS(PageInit, void (Page, Size, Size));
@@ -338,7 +338,6 @@ EQUAL(XLOG_HEAP2_PRUNE_ON_ACCESS << 8 | XLOG_HEAP2_PRUNE_VACUUM_CLEANUP, 0x1030)
 EQUAL(XLOG_HEAP2_VISIBLE << 16 | XLOG_HEAP2_MULTI_INSERT << 8 | XLOG_HEAP2_LOCK_UPDATED, 0x405060);
 EQUAL(XLOG_BTREE_DELETE << 16 | XLOG_BTREE_REUSE_PAGE << 8 | XLOG_BTREE_META_CLEANUP, 0x70D0E0);
 EQUAL(XLOG_HEAP2_PRUNE_VACUUM_SCAN << 8 | XLOG_BTREE_VACUUM, 0x20C0);
-EQUAL(XLOG_HEAP_INIT_PAGE, 0x80);
 #if OUR_MAJOR == 17
 IS(EvictUnpinnedBuffer, bool (Buffer));
 #else
@@ -357,5 +356,39 @@ EQUAL(SizeOfHeapPrune, 2);
 EQUAL(XLH_INSERT_ALL_VISIBLE_CLEARED & XLH_DELETE_ALL_VISIBLE_CLEARED & XLH_LOCK_ALL_FROZEN_CLEARED, 1);
 EQUAL(XLH_UPDATE_OLD_ALL_VISIBLE_CLEARED << 4 | XLH_UPDATE_NEW_ALL_VISIBLE_CLEARED, 0x12);
 EQUAL(XLHP_IS_CATALOG_REL << 4 | XLHP_HAS_CONFLICT_HORIZON, 0x28);
-EQUAL(XLHP_HAS_REDIRECTIONS | XLHP_HAS_DEAD_ITEMS | XLHP_HAS_NOW_UNUSED_ITEMS, 0xE0);
 EQUAL(VISIBILITYMAP_ALL_FROZEN << 8 | VISIBILITYMAP_VALID_BITS << 4 | VISIBILITYMAP_XLOG_CATALOG_REL, 0x234);
+
+/* vfs/src/free_space.rs, init_forks.rs, open_relation.rs */
+#include "access/heapam.h"
+#include "commands/vacuum.h"
+#include "storage/freespace.h"
+#include "utils/rel.h"
+EQUAL(SlotsPerFSMPage, 4069);
+EQUAL(FSM_FORKNUM << 4 | INIT_FORKNUM, 0x13);
+EQUAL(XACT_EVENT_PRE_COMMIT << 4 | XACT_EVENT_PRE_PREPARE, 0x57);
+EQUAL(RBM_NORMAL, 0);
+EQUAL(BUFFER_LOCK_SHARE, 1);
+EQUAL(sizeof(PrefetchBufferResult), 8);
+EQUAL(offsetof(TableAmRoutine, relation_vacuum) < 40 * 8 && sizeof(TableAmRoutine) >= 40 * 8, true);
+AT(PageHeaderData, pd_prune_xid, 20);
+AT(RelationData, rd_locator, 0);
+AT(RelationData, rd_backend, 28);
+IS(GetHeapamTableAmRoutine, const TableAmRoutine *(void));
+IS(heap_vacuum_rel, void (Relation, VacuumParams *, BufferAccessStrategy));
+IS(RegisterXactCallback, void (void (*) (XactEvent, void *), void *));
+IS(CreateFakeRelcacheEntry, Relation (RelFileLocator));
+IS(FreeFakeRelcacheEntry, void (Relation));
+IS(smgrexists, bool (SMgrRelation, ForkNumber));
+IS(PrefetchBuffer, PrefetchBufferResult (Relation, ForkNumber, BlockNumber));
+IS(ReadBufferExtended, Buffer (Relation, ForkNumber, BlockNumber, ReadBufferMode, BufferAccessStrategy));
+IS(BufferGetLSNAtomic, XLogRecPtr (Buffer));
+IS(RecordPageWithFreeSpace, void (Relation, BlockNumber, Size));
+IS(FreeSpaceMapVacuumRange, void (Relation, BlockNumber, BlockNumber));
+IS(log_newpage_range, void (Relation, ForkNumber, BlockNumber, BlockNumber, bool));
+#if OUR_MAJOR == 17
+IS(vacuum_delay_point, void (void));
+IS(PageGetHeapFreeSpace, Size (Page));
+#else
+IS(vacuum_delay_point, void (bool));
+IS(PageGetHeapFreeSpace, Size (const PageData *));
+#endif
