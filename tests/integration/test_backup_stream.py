@@ -202,6 +202,49 @@ def test_moments_in_the_stream_come_back_and_a_damaged_object_is_named(east: Eas
     assert lsn_of(advised) >= lsn_of(first)
     assert f"restored as of {advised}" in east.restore(f"--at={advised}")
 
+    # Regression: the seal succeeded, so that the source was fenced although the standby could not be restored.
+    west, accepted = uuid.uuid4(), f"--before-missing={before + 1}"
+    assert f"object {before + 1} of the stream is missing" in east.command("seal", f"--by={west}", status=1)
+    layer = next((east.directory / "backups").glob("*/copies/*"))
+    layer.rename(east.directory / "layer")
+    assert layer.name in east.command("seal", f"--by={west}", accepted, status=1)
+    (east.directory / "layer").rename(layer)
+    assert east.reach()["state"] == "open"
+    east.command("seal", f"--by={west}", accepted)
+    assert f"restored as of {advised}" in east.restore(f"--stream-through={max(east.objects())}", accepted)
+
+
+@pytest.mark.promise("Only one standby can take over, and only one side of a planned move writes")
+def test_of_a_revival_and_the_restore_of_a_standby_only_one_succeeds(east: East) -> None:
+    """The first standby loses against the source, the second against the third, and the source against the third."""
+    east.start_stream().process.stop()
+    first, second, third = (str(uuid.uuid4()) for _ in range(3))
+
+    def seal(by: str, *options: str) -> list[str]:
+        """Returns the options of the standby's restore."""
+        east.command("seal", f"--by={by}", "--provisional", *options)
+        return [f"--cluster={by}", f"--stream-through={max(east.objects())}"]
+
+    assert "neither the seal nor its withdrawal" in east.command("revive", "--handover=1", status=1)
+    restore = seal(first)
+    for _ in range(2):
+        east.command("revive", "--handover=1")
+    assert "was withdrawn" in east.restore(*restore, status=1)
+    assert "was withdrawn" in east.restore(f"--cluster={first}", "--sealed", status=1)
+    restore = seal(second)
+    assert second in east.command("seal", f"--by={third}", "--provisional", status=SEALED)
+    winner = seal(third, f"--replaces={second}")
+    assert "was withdrawn" in east.restore(*restore, status=1)
+    assert not list(east.directory.glob("*/*/cluster.json"))
+
+    east.restore(*winner)
+
+    assert third in east.command("revive", "--handover=2", status=SEALED)
+    assert third in east.command("seal", f"--by={first}", f"--replaces={third}", status=SEALED)
+    # The answer of the first restore may have been lost.
+    lakebase("backup", "prune", f"--from={east.url}")
+    east.restore(*winner)
+
 
 @pytest.mark.promise("A store of backups that is away slows no commit")
 def test_commits_go_on_without_the_store_and_a_gap_makes_a_backup_due(east: East) -> None:

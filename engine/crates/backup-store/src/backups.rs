@@ -18,6 +18,7 @@ pub(crate) const COPIES: &str = "copies";
 pub(crate) const MARKS: &str = "damaged";
 pub(crate) const HOLDS: &str = "holds";
 pub(crate) const OUTLINES: &str = "outlines";
+pub(crate) const PROBES: &str = "probes";
 pub(crate) const QUIET: &str = "quiet";
 pub(crate) const STREAM: &str = "stream";
 

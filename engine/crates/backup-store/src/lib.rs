@@ -19,6 +19,7 @@ mod keep;
 mod layer_copy;
 mod outline;
 mod pace;
+mod probes;
 mod prune;
 mod quiet;
 mod record;
@@ -26,6 +27,7 @@ mod replay;
 mod restore;
 mod snapshot;
 mod stream;
+mod takeover;
 
 pub use remote_storage::StoredCopy;
 
@@ -36,6 +38,7 @@ pub use crate::{
     error::{BackupError, Damage},
     holds::{Hold, ReadingHold},
     keep::Keep,
+    probes::ECHO_OBJECTS,
     prune::Pruned,
     quiet::Quiet,
     record::{Record, Summary, Time},

@@ -5,13 +5,14 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use backup_stream::is_removable;
+use backup_stream::{Header, is_removable};
 use remote_storage::{CopyName, Obstacle};
 
 use crate::{
-    backups::{Backups, COPIES, FORGOTTEN, HOLDS, MARKS, QUIET, RECORDS, STREAM},
+    backups::{Backups, COPIES, FORGOTTEN, HOLDS, MARKS, PROBES, QUIET, RECORDS, STREAM},
     error::{BackupError, ask},
     holds::Hold,
+    probes::{PROBES_KEPT, Probe},
     record::{Record, Time},
     replay::{First, LISTED},
 };
@@ -103,6 +104,8 @@ impl Backups {
             let end = self.key(directory, format_args!("{:016x}", last + 1));
             ask(&self.storage, |storage| storage.remove_unfinished_before(&end))?;
         }
+        let probes = self.list::<Probe>(PROBES)?.into_keys().rev().skip(PROBES_KEPT);
+        self.try_delete(probes.map(|probe| self.key(PROBES, probe)), &mut pruned)?;
         self.prune_stream(&newest, &holds, &mut pruned)?;
         Ok(pruned)
     }
@@ -124,6 +127,10 @@ impl Backups {
         for hold in holds.iter().filter(|hold| hold.expires != 0) {
             let held = self.read(hold.backup)?.as_ref().map(first_needed).transpose()?;
             first = held.flatten().map_or(first, |held| held.min(first));
+        }
+        // A standby that has confirmed its seal may have to repeat its restore, which names the provisional seal.
+        if let Some(seal) = self.sound_header(last_number - 1)?.filter(Header::is_provisional_seal) {
+            first = first.min(seal.number);
         }
         let removable = || objects.iter().filter(|(number, _)| is_removable(**number, first, last_number));
         if self.try_delete(removable().map(|(number, _)| self.stream_key(*number)), pruned)? {

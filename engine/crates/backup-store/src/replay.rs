@@ -30,6 +30,8 @@ pub struct Reach {
     pub newest: Header,
     /// The last object of the run that continues the backup; `None` if no run does.
     pub last: Option<Header>,
+    /// An object that the store lacks, so that `last` is the one before it. Only [`Backups::before_missing`] looks for one.
+    pub missing: Option<u64>,
 }
 
 /// The WAL behind a backup, in order and without a gap. Ends after its first error, which names the object at fault.
@@ -65,7 +67,7 @@ impl Backups {
         let (backup, log, mut run) = (record.summary(), record.snapshot.manifest.log, newest);
         for _ in 0..RUNS_MAX {
             if run.continues(log, backup.lsn) {
-                return Ok(Some(Reach { backup, newest, last: Some(run) }));
+                return Ok(Some(Reach { backup, newest, last: Some(run), missing: None }));
             }
             run = match (run.run_first > 1).then(|| self.stream_header(run.run_first - 1)) {
                 // A run that was pruned cannot be told from one that is lost. Either way the reach has a gap.
@@ -73,7 +75,7 @@ impl Backups {
                 Some(before) => before?,
             };
         }
-        Ok(Some(Reach { backup, newest, last: None }))
+        Ok(Some(Reach { backup, newest, last: None, missing: None }))
     }
 
     /// The backup over which to replay the stream up to object `through`: `number`, or the one that has overtaken it at a seal.
@@ -102,16 +104,22 @@ impl Backups {
     pub fn replay(&self, reach: &Reach) -> Result<Option<Replay>, BackupError> {
         let position = reach.backup.lsn;
         let Some(last) = reach.last.filter(|last| last.end > position) else { return Ok(None) };
+        let (lengths, next) = self.objects_from(&last, position)?;
+        Ok(Some(Replay { backups: self.clone(), position, next, last, lengths, read: VecDeque::new() }))
+    }
+
+    /// The numbers and lengths of the objects that a replay from `position` to `last` reads, among others, and the first number.
+    pub(crate) fn objects_from(&self, last: &Header, position: Lsn) -> Result<(BTreeMap<u64, u64>, u64), BackupError> {
         let (mut lengths, mut first) = (BTreeMap::new(), First::Lost(last.number));
         for count in LISTED {
             lengths = self.stream_objects(count)?;
-            first = self.first_object(&lengths, &last, position)?;
+            first = self.first_object(&lengths, last, position)?;
             if matches!(first, First::Found(_)) || lengths.len() < count / 2 {
                 break;
             }
         }
         let (First::Found(next) | First::Lost(next)) = first;
-        Ok(Some(Replay { backups: self.clone(), position, next, last, lengths, read: VecDeque::new() }))
+        Ok((lengths, next))
     }
 
     /// The numbers and lengths of the newest `count` objects.
@@ -186,6 +194,8 @@ impl Reach {
             "is_ended": is_ended,
             "handover": self.newest.handover,
             "sealed_by": sealed_by,
+            "is_provisional": self.newest.is_provisional_seal(),
+            "missing": self.missing,
             "max_loss_ms": self.newest.max_loss_ms,
         })
     }
@@ -197,13 +207,18 @@ impl std::fmt::Display for Reach {
         if let Some(time) = self.complete_at() {
             write!(f, ", with all commits before {time}")?;
         }
-        if self.has_gap() {
+        if let Some(missing) = self.missing {
+            write!(f, "; object {missing} of the stream is missing, so later commits need a new backup")?;
+        } else if self.has_gap() {
             let after = self.last.map_or(self.newest.run_first, |last| last.number + 1);
             write!(f, "; it has a gap or another log before object {after}, so later commits need a new backup")?;
         }
         match self.newest.kind {
             Kind::Wal | Kind::Cancel => Ok(()),
             Kind::End => write!(f, "; the log has ended for planned move {}", self.newest.handover),
+            Kind::Seal { by, .. } if self.newest.is_provisional_seal() => {
+                write!(f, "; it is sealed: lakebase {by} is taking over with object {}", self.newest.number)
+            }
             Kind::Seal { by, .. } => {
                 write!(f, "; it is sealed: lakebase {by} has taken over with object {}", self.newest.number)
             }

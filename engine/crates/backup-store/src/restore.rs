@@ -5,8 +5,10 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
+use backup_stream::Intent;
 use futures_util::future::try_join_all;
 use layers::{LayerId, Manifest, ShardGeneration};
 use pgtypes::{BranchId, ClusterId, LogId};
@@ -58,6 +60,8 @@ pub struct Restore {
     pub replayed: PathBuf,
     pub copying: Copying,
     pub scratch: PathBuf,
+    /// The number of the provisional seal by which the lakebase takes over. It exists only if that can be confirmed.
+    pub seal: Option<u64>,
 }
 
 /// The layers that a restored lakebase has borrowed from its backup.
@@ -105,7 +109,7 @@ impl Backups {
         restore: Restore,
         progress: &dyn Progress,
     ) -> Result<ClusterDescription, BackupError> {
-        let Restore { storage, cluster, branch, shards, replayed, copying, scratch } = restore;
+        let Restore { storage, cluster, branch, shards, replayed, copying, scratch, seal } = restore;
         let description = ClusterDescription { cluster, ..record.snapshot.description.of_branch(&branch) };
         let log = description.log();
         block_on(storage.require_conditions(&cluster.to_string())).map_err(ShardError::from)?;
@@ -140,6 +144,10 @@ impl Backups {
         // The shards share layers. Without a shard map, each would remove them without asking the others.
         let (maps, map) = (ShardMaps::new(storage.clone(), log), ShardMap { version: 1, ..branch.first_map() });
         ask(&storage, |_| maps.put(&map))?;
+        // As late as possible, so that the source can be revived after any earlier failure.
+        if let Some(seal) = seal {
+            self.stream().carry_out(Intent::Confirm { by: cluster, seal }, Duration::ZERO)?;
+        }
         if copying == Copying::Behind {
             self.put_hold(Hold { backup: record.summary().number, holder: cluster, expires: 0 })?;
         }

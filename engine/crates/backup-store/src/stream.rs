@@ -128,7 +128,7 @@ impl Stream {
         self.settle(wal)
     }
 
-    /// Seals or ends the stream, or cancels its end; returns the newest object then. An end waits for the shipper for `patience`.
+    /// Carries out a change of who may write; returns the newest object then. An end waits for the shipper for `patience`.
     ///
     /// # Errors
     /// `Stream` if that is refused. After any other error the outcome is unknown: repeat the call.

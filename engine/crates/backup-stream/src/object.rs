@@ -20,7 +20,7 @@ pub enum Kind {
     End,
     /// The planned move does not take place.
     Cancel,
-    /// The lakebase `by` has taken over, and no object follows. `is_planned`: the object before is an `End`.
+    /// The lakebase `by` takes over. No object follows, unless [`Header::is_provisional_seal`]. `is_planned`: the log has an `End`.
     Seal { by: ClusterId, is_planned: bool },
 }
 
@@ -41,7 +41,7 @@ pub struct Header {
     pub end: Lsn,
     /// Every commit that was acknowledged before this Unix time, by a shipper's clock, ends at or before `end`. 0: unknown.
     pub complete_ms: u64,
-    /// Unix time at which its writer made the object.
+    /// Unix time at which its writer made the object. 0 marks a provisional seal.
     pub written_ms: u64,
     /// Number of the last planned move that has ended the log or was cancelled. 0: none.
     pub handover: u64,
@@ -90,6 +90,13 @@ impl Header {
             handover: 0,
             max_loss_ms: 0,
         }
+    }
+
+    /// Whether this is a seal whose lakebase does not exist yet, and never will unless the next object confirms the seal.
+    ///
+    /// The mark is no new kind, because earlier engines must still see a seal, and fence their lakebase.
+    pub fn is_provisional_seal(&self) -> bool {
+        matches!(self.kind, Kind::Seal { .. }) && self.written_ms == 0
     }
 
     /// The bytes of the object.
@@ -183,6 +190,7 @@ mod tests {
 
     const WAL: &[u8] = include_bytes!("../../../../tests/compat/stream/v1-wal");
     const SEAL: &[u8] = include_bytes!("../../../../tests/compat/stream/v1-seal");
+    const PROVISIONAL_SEAL: &[u8] = include_bytes!("../../../../tests/compat/stream/v1-provisional-seal");
     const CLUSTER: ClusterId = ClusterId([1; 16]);
     const HEADER: Header = Header {
         number: 7,
@@ -209,6 +217,9 @@ mod tests {
         let seal = Header { number: 9, kind, begin: HEADER.end, ..HEADER };
         assert_eq!(Ok((seal, Vec::new())), Header::unpack(SEAL, CLUSTER, 9));
         assert_eq!(SEAL, seal.encode(&[]));
+        let provisional = Header::decode(PROVISIONAL_SEAL, CLUSTER, 9).unwrap();
+        assert_eq!(Header { written_ms: 0, ..seal }, provisional);
+        assert!(provisional.is_provisional_seal() && !seal.is_provisional_seal());
     }
 
     #[test]

@@ -21,6 +21,9 @@ pub enum Bug {
     LendBeforeCreated,
     LeaseFromAnswer,
     WaitWithoutMargin,
+    ReviveAfterStart,
+    ConfirmUnwritten,
+    ReviveKeepsNumber,
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -47,6 +50,9 @@ impl Bug {
             "lend-before-created" => Bug::LendBeforeCreated,
             "lease-from-answer" => Bug::LeaseFromAnswer,
             "wait-without-margin" => Bug::WaitWithoutMargin,
+            "revive-after-start" => Bug::ReviveAfterStart,
+            "confirm-unwritten" => Bug::ConfirmUnwritten,
+            "revive-keeps-number" => Bug::ReviveKeepsNumber,
             _ => return None,
         };
         PLANTED.store(bug as u8, core::sync::atomic::Ordering::Relaxed);

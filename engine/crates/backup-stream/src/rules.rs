@@ -24,7 +24,14 @@ pub struct Shipment {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Intent {
     /// The lakebase `by` takes over. `needs_end`: only after an `End`, so that nothing is lost.
-    Seal { by: ClusterId, needs_end: bool },
+    ///
+    /// `is_provisional`: the lakebase will not start without a `Confirm`. `replaces`: a lakebase whose provisional seal gives way.
+    Seal { by: ClusterId, needs_end: bool, is_provisional: bool, replaces: Option<ClusterId> },
+    /// Makes the provisional seal with the number `seal` final. Competes with `Revive` for the next number.
+    Confirm { by: ClusterId, seal: u64 },
+    /// Withdraws a provisional seal, so that the log may go on. Also cancels the planned moves up to `handover`, which must be
+    /// above the seal's.
+    Revive { handover: u64 },
     /// The log of `branch` has ended at `lsn`, and stays so until the move is cancelled.
     End { handover: u64, branch: BranchId, lsn: Lsn },
     /// The log may go on.
@@ -45,6 +52,12 @@ pub enum Decision {
 pub enum Refusal {
     #[error("the stream is sealed: lakebase {0} has taken over")]
     Sealed(ClusterId),
+    #[error(
+        "this lakebase's seal was withdrawn before it started: the source was revived, or another standby was promoted"
+    )]
+    Withdrawn,
+    #[error("the stream has neither the seal nor its withdrawal, so it is unknown whether the standby has started")]
+    SealLost,
     #[error("the stream has not ended, so commits may be lost: begin a planned move at the primary first")]
     NotEnded,
     #[error("planned move {0} was cancelled, or a later one has begun")]
@@ -95,18 +108,47 @@ impl Intent {
         let is_ended = matches!(newest.kind, Kind::End | Kind::Seal { is_planned: true, .. });
         let standing = Intent::End { handover: newest.handover, branch: newest.log.branch, lsn: newest.end };
         let other_end = Decision::Refused(Refusal::Ended { handover: newest.handover, lsn: newest.end });
+        let is_withdrawable = newest.is_provisional_seal();
         match (self, newest.kind) {
             _ if is_ended && self == standing => Decision::Done,
+            (Intent::Confirm { by, seal }, _) => confirm(by, seal, newest, now_ms),
+            // Planted bug: the source returns although its standby may run.
+            (Intent::Revive { handover }, Kind::Seal { .. })
+                if is_withdrawable || Bug::ReviveAfterStart.is_planted() =>
+            {
+                // Planted bug: an end that was on its way at the seal can still arrive.
+                let next = if Bug::ReviveKeepsNumber.is_planted() {
+                    newest.handover
+                } else {
+                    handover.max(newest.handover + 1)
+                };
+                append(Kind::Cancel, next)
+            }
+            // An open stream alone proves nothing: the bucket may have been emptied after a takeover.
+            (Intent::Revive { handover }, Kind::Wal | Kind::Cancel) => {
+                let is_revived = handover <= newest.handover || Bug::ReviveKeepsNumber.is_planted();
+                if is_revived { Decision::Done } else { Decision::Refused(Refusal::SealLost) }
+            }
+            (Intent::Revive { .. }, Kind::End) => other_end,
+            (Intent::Revive { .. }, Kind::Seal { by, .. }) => Decision::Refused(Refusal::Sealed(by)),
             (Intent::End { handover, .. }, Kind::End) if handover == newest.handover => other_end,
+            (Intent::Seal { by, is_provisional: false, .. }, Kind::Seal { by: first, .. }) if by == first => {
+                confirm(by, newest.number, newest, now_ms)
+            }
             // Planted bug: any seal counts as the caller's own.
             (Intent::Seal { by, .. }, Kind::Seal { by: first, .. })
                 if by == first || Bug::AnySealIsOwn.is_planted() =>
             {
                 Decision::Done
             }
-            (_, Kind::Seal { by, .. }) => Decision::Refused(Refusal::Sealed(by)),
+            (_, Kind::Seal { by, .. }) if !(is_withdrawable && self.replaces(by)) => {
+                Decision::Refused(Refusal::Sealed(by))
+            }
             (Intent::Seal { needs_end: true, .. }, _) if !is_ended => Decision::Refused(Refusal::NotEnded),
-            (Intent::Seal { by, .. }, _) => append(Kind::Seal { by, is_planned: is_ended }, newest.handover),
+            (Intent::Seal { by, is_provisional, .. }, _) => {
+                let written_ms = if is_provisional { 0 } else { now_ms.max(1) };
+                Decision::Append(newest.followed_by(Kind::Seal { by, is_planned: is_ended }, written_ms))
+            }
             // Planted bug: a late end is not compared with the moves that were cancelled.
             (Intent::End { handover, .. }, _) if handover <= newest.handover && !Bug::EndAfterCancel.is_planted() => {
                 Decision::Refused(Refusal::Cancelled(handover))
@@ -128,10 +170,25 @@ impl Intent {
             (Intent::Cancel { handover }, _) => append(Kind::Cancel, handover),
         }
     }
+
+    fn replaces(self, other: ClusterId) -> bool {
+        matches!(self, Intent::Seal { replaces, .. } if replaces == Some(other))
+    }
+}
+
+/// A later seal of the same lakebase does not count: the source was revived before it, and has commits that `seal` lacks.
+fn confirm(by: ClusterId, seal: u64, newest: &Header, now_ms: u64) -> Decision {
+    let is_own = matches!(newest.kind, Kind::Seal { by: first, .. } if first == by) && newest.number <= seal + 1;
+    // Planted bug: a lakebase starts once it has read its seal, without competing for the next number.
+    match (is_own, newest.is_provisional_seal() && !Bug::ConfirmUnwritten.is_planted()) {
+        (true, true) => Decision::Append(newest.followed_by(newest.kind, now_ms.max(1))),
+        (true, false) => Decision::Done,
+        (false, _) => Decision::Refused(Refusal::Withdrawn),
+    }
 }
 
 /// Whether pruning may remove object `number`, if a list has shown `newest`, and backups need the objects from `first_needed` on.
-/// The newest object stays, and so does a seal: the [`crate::Cursor`] relies on that.
+/// The newest object stays, and so does a final seal: the [`crate::Cursor`] relies on that.
 pub fn is_removable(number: u64, first_needed: u64, newest: u64) -> bool {
     // Planted bug: the newest object goes, too.
     number < first_needed && (number < newest || Bug::PruneNewest.is_planted())

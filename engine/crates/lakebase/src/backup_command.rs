@@ -205,8 +205,9 @@ fn keep(arguments: &CreateArguments) -> Keep {
 /// Shows all that can be read, and then fails if something cannot.
 fn list(source: &Source, as_json: bool) -> CommandResult {
     let (mut lakebases, mut faults) = (Vec::new(), Vec::new());
+    let standby = variable("LAKEBASE_STANDBY")?;
     for backups in Backups::open_all(&source.from, source.of)? {
-        match list_one(&backups, as_json.then_some(&mut lakebases)) {
+        match list_one(&backups, as_json.then_some(&mut lakebases), standby) {
             Ok(of_records) => faults.extend(of_records),
             Err(error) => faults.push(error),
         }
@@ -222,7 +223,11 @@ fn list(source: &Source, as_json: bool) -> CommandResult {
 }
 
 /// Prints the backups of one lakebase, or adds them to `json`. Returns the faults of its records and its stream.
-fn list_one(backups: &Backups, json: Option<&mut Vec<serde_json::Value>>) -> Result<Vec<BackupError>, BackupError> {
+fn list_one(
+    backups: &Backups,
+    json: Option<&mut Vec<serde_json::Value>>,
+    standby: Option<ClusterId>,
+) -> Result<Vec<BackupError>, BackupError> {
     let (cluster, (record, mut faults)) = (backups.cluster().to_string(), backups.newest_sound()?);
     let reach =
         record.as_ref().and_then(|record| backups.reach(record, None).map_err(|fault| faults.push(fault)).ok()?);
@@ -234,7 +239,8 @@ fn list_one(backups: &Backups, json: Option<&mut Vec<serde_json::Value>>) -> Res
         let mut lakebase =
             json!({"cluster": cluster, "name": name, "backups": kept, "holds": holds, "damaged": damaged});
         if let Some(reach) = reach {
-            lakebase["stream"] = reach.json();
+            lakebase["stream"] =
+                standby.map_or_else(|| reach.json(), |standby| stream_command::look(backups, reach, standby));
             outline_command::add_differences(backups, &mut lakebase["stream"]);
         }
         lakebases.push(lakebase);

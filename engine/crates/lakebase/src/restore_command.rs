@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use backup_store::{Copying, Restore, Time};
+use backup_stream::{Header, Kind, Refusal};
 use layers::{HashRange, ShardId};
 use pgtypes::{BranchId, ClusterId, LogId};
 use remote_storage::{ClusterDescription, RemoteStorage, block_on};
@@ -50,6 +51,12 @@ pub(crate) struct Arguments {
     /// Replay the stream over the backup, up to this object
     #[arg(long, value_name = "N", conflicts_with = "at")]
     stream_through: Option<u64>,
+    /// If this object of the stream is missing, restore the commits before it
+    #[arg(long, value_name = "N", requires = "stream_through")]
+    before_missing: Option<u64>,
+    /// Fail unless the stream is sealed for --cluster
+    #[arg(long, requires = "cluster")]
+    sealed: bool,
     /// Directory for layers on their way: up to 2 GiB, and those made of the stream
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
     scratch: PathBuf,
@@ -86,6 +93,16 @@ fn restore(arguments: &Arguments, progress: &dyn Progress) -> Result<ClusterDesc
     if arguments.stream_through.is_some() {
         chosen.reach = chosen.backups.reach(&chosen.record, arguments.stream_through)?;
     }
+    if let Some(reach) = chosen.reach.filter(|_| arguments.before_missing.is_some()) {
+        let shorter = chosen.backups.before_missing(reach)?;
+        chosen.reach = Some(if shorter.missing == arguments.before_missing { shorter } else { reach });
+    }
+    let is_own = |newest: &Header| matches!(newest.kind, Kind::Seal { by, .. } if by == log.cluster);
+    let own_seal = chosen.reach.map(|reach| reach.newest).filter(is_own);
+    if arguments.sealed && own_seal.is_none() {
+        return Err(Refusal::Withdrawn.to_string().into());
+    }
+    let seal = own_seal.filter(Header::is_provisional_seal).map(|seal| seal.number);
     let storage = RemoteStorage::open(&arguments.object_storage)?;
     check_new(&storage, log, &chosen)?;
     let copying = match &hold {
@@ -106,7 +123,7 @@ fn restore(arguments: &Arguments, progress: &dyn Progress) -> Result<ClusterDesc
     let (lsn, scratch) = (branch.lsn, arguments.scratch.clone());
     let commit = Time::of_unix_ms(branch.commit_ms).map_or_else(String::new, |time| format!(", last commit {time}"));
     let restore =
-        Restore { storage, cluster: log.cluster, branch, shards, replayed: mounted.written(), copying, scratch };
+        Restore { storage, cluster: log.cluster, branch, shards, replayed: mounted.written(), copying, scratch, seal };
     let description = chosen.backups.restore(&chosen.record, restore, progress)?;
     let (number, of) = (chosen.record.summary().number, chosen.backups.cluster());
     eprintln!("lakebase: backup {number} of lakebase {of} is restored as of {lsn}{commit}");

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use backup_store::{BackupError, Backups, Stream, Time};
+use backup_store::{BackupError, Backups, ECHO_OBJECTS, Stream, Time};
 use backup_stream::{Header, Kind};
 
 use crate::{
@@ -88,6 +88,12 @@ impl Shipper<'_> {
             }
         }
         self.learn(newest);
+        // The stream does not depend on echoes, and a standby reports that it gets none.
+        if newest.number.is_multiple_of(ECHO_OBJECTS)
+            && let Err(error) = self.backups.echo_probes()
+        {
+            tracing::info!(%error, "the probes of standbys were not echoed");
+        }
         Ok(self.process.state().is_behind())
     }
 

@@ -1,4 +1,5 @@
-//! The world of the stream: two shippers, pruning, planned moves with their cancellations, and two promotions share one store.
+//! The world of the stream: two shippers, pruning, planned moves with their cancellations, two promotions and revivals of the
+//! source share one store.
 //!
 //! Processes crash and freeze, answers are lost, and requests take effect long after their sender has given up. Lists are exact,
 //! and WAL is only positions. The rules are checked against `chain`, which has the first object that each number ever had.
@@ -24,6 +25,8 @@ const FAULTY_STEPS: u64 = 1200;
 const CALM_STEPS: u64 = 20_000;
 /// Commands that run at once. No further planned move begins at this number.
 const COMMANDS_MAX: usize = 6;
+/// Steps of processes in one step of a world without faults.
+const QUICK_ADVANCES: u32 = 6;
 
 /// What has happened in runs, each case with its count.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,6 +48,10 @@ pub enum Case {
     CommitHeld,
     LimitLowered,
     BoundedLoss,
+    Revived,
+    RevivalLost,
+    SealReplaced,
+    ConfirmationLost,
 }
 
 /// A shipper, or a command with its intent.
@@ -74,6 +81,7 @@ enum Primary {
     Writes,
     Stopped,
     Cancels,
+    Revives,
 }
 
 struct World {
@@ -88,6 +96,10 @@ struct World {
     processes: Vec<Process>,
     /// The step at which each promotion begins, if it does.
     promotions: [u64; 2],
+    /// Only in some seeds, since a source that has seen a seal stops, and so cannot break the rules of `maxLoss`.
+    may_revive: bool,
+    /// Without faults, processes are also quick. So a lease is fresh at the seal, which tests the end of a promotion's wait.
+    has_faults: bool,
     primary: Primary,
     handover: u64,
     /// The safekeepers have the WAL between these positions.
@@ -97,8 +109,8 @@ struct World {
     max_loss_ms: u32,
     agent: Agent,
     acknowledged: Acknowledged,
-    /// Whether a standby writes, after a seal with a limit.
-    is_promoted_with_limit: bool,
+    /// The standby that writes.
+    promoted: Option<ClusterId>,
 }
 
 /// Simulates the stream under a seed. `print`: write every event to standard output.
@@ -121,6 +133,7 @@ impl Cases {
         let strays = [StrayCreated, StraySeal, StrayRead];
         let others = [LostRace, Gap, PlannedSeal, SecondSealRefused, CancelWon, CancelLost, LateEndRefused];
         let all = strays.into_iter().chain(others).chain([CommitHeld, LimitLowered, BoundedLoss]);
+        let all = all.chain([Revived, RevivalLost, SealReplaced, ConfirmationLost]);
         all.filter(|case| self.0.get(case).is_none_or(|seen| *seen < count)).collect()
     }
 }
@@ -146,8 +159,10 @@ impl World {
             processes: vec![Process::new(None, &mut random), Process::new(None, &mut random)],
             max_loss_ms: if random.chance(50) { *random.pick(&LIMITS_MS) } else { 0 },
             agent: Agent::new(&mut random),
+            may_revive: random.chance(30),
+            has_faults: random.chance(90),
             acknowledged: Acknowledged::default(),
-            is_promoted_with_limit: false,
+            promoted: None,
             random,
             print,
             hasher: TraceHasher::default(),
@@ -173,9 +188,16 @@ impl World {
             } else if self.primary == Primary::Stopped {
                 self.cancel();
             }
-            let index = self.random.below(self.processes.len() as u64) as usize;
-            self.advance(index)?;
-            if self.is_promoted_with_limit && self.primary == Primary::Writes && self.agent.has_lease(step) {
+            for _ in 0..if self.has_faults { 1 } else { QUICK_ADVANCES } {
+                let index = self.random.below(self.processes.len() as u64) as usize;
+                self.advance(index)?;
+            }
+            if let (Some(by), Some(last)) = (self.promoted, self.chain.last())
+                && !matches!(last.kind, Kind::Seal { by: winner, .. } if winner == by)
+            {
+                return Err(format!("two winners: {by} takes over, but the stream ends with {last:?}"));
+            }
+            if self.is_limit_waited_out() && self.primary == Primary::Writes && self.agent.has_lease(step) {
                 return Err(format!("two writers: a standby is promoted, but the old primary has {:?}", self.agent));
             }
             if let Some(Header { kind: Kind::Seal { is_planned: true, .. }, end, .. }) = self.chain.last()
@@ -185,6 +207,13 @@ impl World {
             }
         }
         if rules == Rules::Safety { Ok(()) } else { Err(format!("no progress: {:?}", self.processes)) }
+    }
+
+    /// Whether a standby writes after a seal with a limit, or has only to confirm that seal, which may take no time.
+    fn is_limit_waited_out(&self) -> bool {
+        let Some(last) = self.chain.last().filter(|last| last.max_loss_ms != 0) else { return false };
+        let confirms = |it: &Process| matches!(it.intent, Some(Intent::Confirm { seal, .. }) if seal == last.number);
+        self.promoted.is_some() || self.processes.iter().any(confirms)
     }
 
     /// Whether all commands have ended, and the stream is sealed or has the whole log.
@@ -200,7 +229,11 @@ impl World {
     /// One act of clients, operators, pruning or the network.
     fn act(&mut self) -> Result<(), String> {
         for (standby, _) in self.promotions.into_iter().enumerate().filter(|(_, step)| *step == self.step) {
-            let seal = Intent::Seal { by: ClusterId([3 + standby as u8; 16]), needs_end: self.random.chance(50) };
+            let [by, other] = [standby, 1 - standby].map(|standby| ClusterId([3 + standby as u8; 16]));
+            // The seal of an earlier release is final at once.
+            let (needs_end, is_provisional) = (self.random.chance(50), self.random.chance(60));
+            let replaces = (standby == 1 && self.random.chance(50)).then_some(other);
+            let seal = Intent::Seal { by, needs_end, is_provisional, replaces };
             self.processes.push(Process::new(Some(seal), &mut self.random));
         }
         if self.max_loss_ms != 0 {
@@ -224,6 +257,7 @@ impl World {
                 let removable = self.store.keys().filter(|number| is_removable(**number, first_needed, newest));
                 self.late.extend(removable.map(|number| Late::Delete(*number)));
             }
+            60..70 if self.may_revive && self.primary != Primary::Revives => self.revive(),
             20..60 if !self.late.is_empty() => {
                 let late = self.late.swap_remove(self.random.below(self.late.len() as u64) as usize);
                 self.note(format_args!("late: {late:?}"));
@@ -278,9 +312,17 @@ impl World {
         self.processes.push(Process::new(Some(Intent::Cancel { handover: self.handover }), &mut self.random));
     }
 
+    /// A source that has seen a seal forgets its planned move, whose end may still be on its way, and asks to write again.
+    fn revive(&mut self) {
+        let Some(seal) = self.chain.last().filter(|last| matches!(last.kind, Kind::Seal { .. })) else { return };
+        (self.primary, self.handover) = (Primary::Revives, seal.handover + 1);
+        self.processes.retain(|process| !matches!(process.intent, Some(Intent::Cancel { .. })));
+        self.processes.push(Process::new(Some(Intent::Revive { handover: self.handover }), &mut self.random));
+    }
+
     /// One step of a process: it decides, its request is carried out, or it gets the answer.
     fn advance(&mut self, index: usize) -> Result<(), String> {
-        let fault = if self.step < FAULTY_STEPS { self.random.below(100) } else { 100 };
+        let fault = if self.step < FAULTY_STEPS && self.has_faults { self.random.below(100) } else { 100 };
         let process = &mut self.processes[index];
         if self.step < process.frozen_until {
             return Ok(());
@@ -344,12 +386,22 @@ impl World {
             (Intent::Seal { .. }, Decision::Done) if self.processes[index].waits_behind(&newest, self.step) => {
                 return Ok(());
             }
-            (Intent::Seal { by, .. }, Decision::Done) => match self.chain.last().map(|last| last.kind) {
-                Some(Kind::Seal { by: winner, .. }) if winner == by => {
-                    self.is_promoted_with_limit = newest.max_loss_ms != 0
+            (Intent::Seal { by, .. }, Decision::Done) if newest.is_provisional_seal() => {
+                self.processes[index] =
+                    Process::new(Some(Intent::Confirm { by, seal: newest.number }), &mut self.random);
+                return Ok(());
+            }
+            (Intent::Seal { by, .. } | Intent::Confirm { by, .. }, Decision::Done) => {
+                if let Some(first) = self.promoted.replace(by) {
+                    return Err(format!("two winners: {by} takes over after {first}"));
                 }
-                last => return Err(format!("two winners: {by} takes over, but the stream ends with {last:?}")),
-            },
+            }
+            (Intent::Confirm { .. }, _) => self.count(Case::ConfirmationLost),
+            (Intent::Revive { .. }, Decision::Done) => {
+                self.primary = Primary::Writes;
+                self.count(Case::Revived);
+            }
+            (Intent::Revive { .. }, _) => self.count(Case::RevivalLost),
             (Intent::Seal { .. }, Decision::Refused(Refusal::Sealed(_))) => self.count(Case::SecondSealRefused),
             (Intent::Cancel { .. }, Decision::Done) => {
                 self.primary = Primary::Writes;
@@ -395,6 +447,11 @@ impl World {
             return Err(format!("a hole between {last:?} and {header:?}"));
         }
         match (last.kind, header.kind) {
+            (Kind::Seal { .. }, Kind::Seal { .. } | Kind::Cancel) if last.is_provisional_seal() => {
+                if header.is_provisional_seal() {
+                    self.count(Case::SealReplaced);
+                }
+            }
             (Kind::Seal { .. }, _) | (Kind::End, Kind::Wal) => {
                 return Err(format!("{header:?} follows {:?}", last.kind));
             }
