@@ -41,6 +41,7 @@ class Jobs:
         if isinstance(step, RemoveJob):
             self.by_name.pop(step.name, None)
         elif isinstance(step, ImportJob):
+            self.stream.is_provisional &= self.stream.sealed_by != step.identity.cluster
             self.storage.take_import(step.identity)
             self.by_name["import"] = ObservedJob("import", step.key, JobState.SUCCEEDED)
         elif isinstance(step, UpgradeJob):

@@ -18,6 +18,7 @@ from lakebase_operator.plan.operations.standby.step_types import (
     EndStreamJob,
     LoginsReply,
     OutlineJob,
+    ReviveJob,
     SealJob,
     StandbyVerificationJob,
     StreamJob,
@@ -25,6 +26,8 @@ from lakebase_operator.plan.operations.standby.step_types import (
 )
 from lakebase_operator.resources.member_manifest import Manifest
 
+SOURCE = "00000000-0000-4000-8000-00000000ea57"
+"""The lakebase whose stream a standby finds."""
 _ROUND_MS = 500
 """A shipper first reads the stream after this time, which is longer than the start of a primary."""
 
@@ -50,6 +53,10 @@ class Stream:
     """How a standby's logins differ from those in the data."""
     max_loss_ms: int = 0
     outline: str = ""
+    is_provisional: bool = False
+    missing: int | None = None
+    """The number of an object that is lost."""
+    is_echoed: bool | None = True
 
     def carry_out(self, step: StreamJob) -> ObservedJob:
         """Runs a standby's job to its end."""
@@ -57,9 +64,15 @@ class Stream:
         match step:
             case StreamLookJob():
                 found = {"complete_at": format_time(self.complete_ms), "has_gap": False, "sealed_by": self.sealed_by}
-                message = f'"stream":{json.dumps(dict(found, is_ended=self.is_ended, max_loss_ms=self.max_loss_ms))}'
-            case SealJob() if problem or self.is_read_only or self.sealed_by not in (None, step.by):
+                same = ("is_ended", "max_loss_ms", "is_provisional", "missing", "is_echoed")
+                checked = {"of": SOURCE, "obstacle": "a seal could not be written" if self.is_read_only else None}
+                message = f'"stream":{json.dumps(found | checked | {key: getattr(self, key) for key in same})}'
+            case SealJob() if problem or self.is_read_only or not self._may_seal(step):
                 problem = problem or "the seal is refused"
+            case ReviveJob() if problem or (self.sealed_by and not self.is_provisional):
+                problem = problem or "the stream is sealed"
+            case ReviveJob():
+                self.sealed_by, self.is_provisional, self.is_ended, self.handover = None, False, False, step.number
             case SealJob() if step.is_planned and not self.is_ended:
                 problem = "the log has not ended"
             case EndStreamJob() | CancelEndJob() if problem or self.is_read_only or self.sealed_by:
@@ -69,12 +82,17 @@ class Stream:
             case EndStreamJob() | CancelEndJob():
                 self.is_ended, self.handover = isinstance(step, EndStreamJob), step.number
             case SealJob():
+                self.is_provisional = step.is_provisional and (self.is_provisional or self.sealed_by is None)
                 self.sealed_by, message = step.by, "the stream continues backup 1; it is sealed with object 7"
             case OutlineJob():
                 name, self.outline = OUTLINE_JOB, self.outline if problem else step.outline
             case StandbyVerificationJob():
                 name, problem = "proof", "an object is damaged" if self.is_damaged else problem
         return ObservedJob(name, step.key, JobState.FAILED if problem else JobState.SUCCEEDED, problem or message)
+
+    def _may_seal(self, step: SealJob) -> bool:
+        is_free = self.sealed_by is None or (self.is_provisional and self.sealed_by == step.replaces)
+        return self.sealed_by == step.by or (is_free and self.missing in (None, step.before_missing))
 
 
 def limit_in(manifest: Manifest) -> int:

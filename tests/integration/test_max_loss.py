@@ -1,8 +1,9 @@
 """`backup.maxLoss` with real processes. The bucket is a directory, and a region is cut off when its path to it fails."""
 
+import shutil
 import time
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -47,6 +48,17 @@ class Region:
             yield time.monotonic()
         self._lead_others_to(self.bucket)
 
+    def replicate(self) -> Path:
+        """Copies the bucket's new objects to a second one, as replication between regions does; returns that one."""
+        replica = self.bucket.with_name("replica")
+        for file in self.bucket.glob("*/*/*"):
+            copy = replica / file.relative_to(self.bucket)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            # Files of unfinished writes come and go.
+            with suppress(FileNotFoundError):
+                shutil.copyfile(file, copy)
+        return replica
+
     def _lead_others_to(self, directory: Path) -> None:
         self.way_of_others.unlink(missing_ok=True)
         self.way_of_others.symlink_to(directory)
@@ -71,12 +83,22 @@ def east(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Region]:
         yield region
 
 
+@pytest.fixture(scope="module")
+def misplaced(east: Region) -> Iterator[LocalLakebase]:
+    """A standby that reads a replica of the bucket."""
+    with LocalLakebase(up=False, replicas=0) as standby:
+        standby.change(standby={"from": east.replicate().as_uri(), "prove": "never"})
+        standby.up()
+        yield standby
+
+
 def is_held(status: ClusterStatus) -> bool:
     """Whether the status says that commits wait."""
     return status.reason("CommitsHeld") is not None
 
 
 @pytest.mark.promise("With maxLoss, a promotion loses no more than that time, and there are never two writers")
+@pytest.mark.usefixtures("misplaced")  # Its first probe has to grow old for the next test.
 def test_commits_wait_without_the_bucket_and_go_on_with_it(east: Region) -> None:
     """Reads go on, the primary stays, and no client notices more than a delay."""
     lakebase, dsn = east.lakebase, east.lakebase.dsn()
@@ -99,6 +121,26 @@ def test_commits_wait_without_the_bucket_and_go_on_with_it(east: Region) -> None
 
 
 @pytest.mark.promise("With maxLoss, a promotion loses no more than that time, and there are never two writers")
+def test_standby_of_a_replicated_bucket_warns_and_promises_no_bound(east: Region, misplaced: LocalLakebase) -> None:
+    """Regression: it promised the bound of `maxLoss`, although the source could never see its seal."""
+    shipper = east.lakebase.admin(shipper_name(NAME))
+    (probe, *_) = sorted(east.bucket.with_name("replica").glob("*/probes/*_probe"), reverse=True)
+    unanswered = 2**64 - 1 - int(probe.name[:16], 16) + 12
+    # With commits, the stream grows twice as fast.
+    with Inserters(east.lakebase.dsn, threads=1):
+        wait_for("twelve objects after the probe", lambda: int(str(shipper.get("/v1/status")["object"])) >= unanswered)
+    with east.lakebase.connect() as connection:
+        connection.execute("truncate acknowledged")
+    east.replicate()
+
+    said = misplaced.command("promote", "--dry-run").stdout
+
+    assert "does not answer this standby's probes" in said
+    assert "at most" not in said
+    assert "even with backup.maxLoss" in " ".join(misplaced.command("status", check=False).stdout.split())
+
+
+@pytest.mark.promise("With maxLoss, a promotion loses no more than that time, and there are never two writers")
 def test_region_that_is_cut_off_acknowledges_nothing_after_the_promotion(east: Region) -> None:
     """Its clients keep writing. The limit is longer than a promotion would take without its wait."""
     east.limit(15)
@@ -110,6 +152,7 @@ def test_region_that_is_cut_off_acknowledges_nothing_after_the_promotion(east: R
             inserters.wait_more(10)
             shipper, written_ms = east.lakebase.admin(shipper_name(NAME)), time.time() * 1000
             wait_for("rows in the stream", lambda: int(str(shipper.get("/v1/status")["complete_ms"] or 0)) > written_ms)
+            wait_for("the echo of the probe", lambda: list(east.bucket.glob("*/probes/*_echo")))
             with east.cut_off():
                 said = west.command("promote", "--yes").stdout
                 with west.connect() as connection:

@@ -173,6 +173,13 @@ def play_handover(scene: Scene) -> None:
     scene.operator = lambda asked: {**back_up(asked), "stream": ended}
 
 
+def play_revival(scene: Scene) -> None:
+    """Has the operator withdraw a seal."""
+    scene.write(stream={**STORE, "sealedBy": "west"})
+    available = [{"type": "Available", "status": "True", "reason": "PrimaryServes"}]
+    scene.operator = lambda asked: {"lastRequest": asked, "stream": STORE, "conditions": available}
+
+
 def play_restore(scene: Scene) -> None:
     """Has the operator answer the preview, and then restore."""
     answer = {"branch": "present", "lsn": "0/30", "newestLsn": "0/40"}

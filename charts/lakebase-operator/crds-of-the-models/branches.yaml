@@ -1644,8 +1644,14 @@ spec:
                     description: The member that writes the stream; empty while none is needed.
                     type: string
                   sealedBy:
-                    description: UUID of the lakebase that has taken over. This one is then fenced for good, whatever its manifest says.
+                    description: UUID of the lakebase that has taken over. This one is then fenced, whatever its manifest says.
                     type: string
+                  revival:
+                    description: The request for which the seal is being withdrawn.
+                    type: string
+                  revivalMs:
+                    type: integer
+                    format: int64
                   handover:
                     description: A planned move that the standby has not completed yet.
                     properties:
@@ -1671,7 +1677,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   cancelled:
-                    description: The number of the last handover that was cancelled.
+                    description: The number of the last handover that was cancelled, or that the seal has.
                     type: integer
                     format: int64
                   maxLossMs:
@@ -1738,6 +1744,25 @@ spec:
                         description: The source acknowledges no commit later than this behind the stream; 0 if it has no `maxLoss`.
                         type: integer
                         format: int64
+                      of:
+                        description: The source's UUID. Empty if the engine is too old to check a takeover, and then so are the following
+                          fields.
+                        type: string
+                      missing:
+                        description: The number of an object that the stream lacks. The fields above then describe a restore that ends
+                          before it.
+                        type: integer
+                        format: int64
+                      obstacle:
+                        description: Any other reason why a takeover would fail.
+                        type: string
+                      isEchoed:
+                        type: boolean
+                        description: Whether the source answers this standby's probes, and so would see a seal. Absent until it has
+                          had time to.
+                      isProvisional:
+                        description: The lakebase `sealedBy` has not started, so the source or another standby can still take its place.
+                        type: boolean
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   verificationMs:
@@ -1773,6 +1798,10 @@ spec:
                     format: int64
                   isPlanned:
                     type: boolean
+                  acceptedMissing:
+                    description: The missing object before which the promotion was asked to end.
+                    type: integer
+                    format: int64
                   seal:
                     description: What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase.
                     type: string
@@ -1783,6 +1812,14 @@ spec:
                         type: integer
                         format: int64
                       lastObject:
+                        description: The seal's number. Both numbers are 0 if a lost status had them.
+                        type: integer
+                        format: int64
+                      of:
+                        description: The source's UUID.
+                        type: string
+                      missing:
+                        description: The restore ends before this object, if that is still missing.
                         type: integer
                         format: int64
                     type: object

@@ -36,6 +36,7 @@ from lakebase_testing.verb_plays import (
     play_pooler,
     play_restart,
     play_restore,
+    play_revival,
     play_standby,
     play_upgrade,
     record,
@@ -268,12 +269,14 @@ def test_psql_explains_that_a_declared_role_has_no_password_yet(scene: Scene) ->
         ({"maxLossMs": 0}, "raised or removed"),
         ({"maxLossMs": 20_000}, "raised or removed"),
         ({"hasGap": True}, "got a gap"),
+        ({"isEchoed": False}, "stopped answering"),
+        ({"sealedBy": "other", "isProvisional": True}, "another standby was promoted"),
         ({"maxLossMs": 5000}, "last promised maxLoss: 5s"),
     ],
 )
 def test_promote_stops_if_the_bound_gets_worse_while_it_asks(scene: Scene, change: Object, words: str) -> None:
     """The question may be open for hours."""
-    reach: Object = {"completeMs": 2000, "maxLossMs": 10_000}
+    reach: Object = {"completeMs": 2000, "maxLossMs": 10_000, "isEchoed": True}
     play_standby(scene, reach=reach)
 
     def confirm(_person: Person, _question: str) -> None:
@@ -284,6 +287,30 @@ def test_promote_stops_if_the_bound_gets_worse_while_it_asks(scene: Scene, chang
 
     assert words in scene.type("promote", "", int(is_worse))
     assert (scene.request().kind is RequestKind.LOOK) is is_worse
+
+
+@pytest.mark.parametrize("is_echoed", [True, False, None])
+def test_promote_claims_the_bound_only_if_the_source_has_answered_a_probe(scene: Scene, is_echoed: bool | None) -> None:
+    """Regression: it claimed the bound for a replica of the source's bucket, whose seal the source never sees."""
+    play_standby(scene, reach={"completeMs": 2000, "maxLossMs": 5000, "isEchoed": is_echoed})
+
+    said = scene.type("promote", "--yes")
+
+    claims = ["at most 5s of commits are lost" in said, "so the source has stopped committing" in said]
+    assert claims == [bool(is_echoed)] * 2
+    assert ("it is not known whether the source has stopped" in said) is not bool(is_echoed)
+
+
+@pytest.mark.parametrize("option", ["--dry-run", "--yes"])
+@pytest.mark.parametrize(
+    ("fault", "words"), [({"missing": 5}, "--before-missing"), ({"obstacle": "access denied"}, "access denied")]
+)
+def test_dry_run_fails_wherever_promote_does(scene: Scene, option: str, fault: Object, words: str) -> None:
+    """Regression: it passed, and the real command failed, in one case after it had sealed the stream."""
+    play_standby(scene, reach={"completeMs": 2000} | fault)
+
+    assert re.search(f"nothing was changed.*{words}", scene.type("promote", option, 1))
+    assert scene.request().kind is RequestKind.LOOK
 
 
 def test_promote_does_not_take_its_own_seal_for_that_of_another_standby(scene: Scene) -> None:
@@ -450,6 +477,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "cancel": (lambda scene: scene.request(WAITING), "", "the switchover is withdrawn"),
     "promote": (play_standby, "--yes", "every commit from before 1970-01-01T00:00:02Z (1.4 s ago)"),
     "handover": (play_handover, "--yes", "the stream has every commit"),
+    "revive": (play_revival, "--yes", "revived: demo goes on"),
     "fence": (lambda scene: scene.write(**FENCED), "", "fenced: no client can write"),
     "drill": (play_drill, "--seconds 1", "conditional writes: honoured acknowledged commits lost: 0 of"),
     "reshard": (lambda scene: scene.write(shards=[SHARD]), "1", "1 page server serves"),

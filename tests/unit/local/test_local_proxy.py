@@ -379,7 +379,7 @@ def test_clients_hear_of_a_standby(tmp_path: Path) -> None:
             (ClusterStatus(stream=stream.but(handover=handover)), b"is fenced for a handover"),
             (
                 ClusterStatus(stream=stream.but(sealed_by="west")),
-                b"is fenced for good, because a standby has taken over",
+                b"is fenced, because a standby has taken over",
             ),
             (ClusterStatus(phase=STANDBY_PHASE), b"is a standby"),
         ):

@@ -7,7 +7,7 @@ import pytest
 from control_plane.clusters import demo
 from control_plane.loop import TICK_MS
 from control_plane.scenes import look, serving
-from control_plane.shipper import limit_in
+from control_plane.shipper import SOURCE, limit_in
 from control_plane.world import World
 from lakebase_operator.api.allowed_changes import check_change, check_settings
 from lakebase_operator.api.asynchronous_commits import UNBOUNDED
@@ -134,7 +134,7 @@ def test_promotion_whose_seal_is_only_found_by_a_look_still_waits_and_restores_w
 
     assert isinstance(first, SealJob)
     assert isinstance(restore, ImportJob)
-    assert (restore.sealed, world.status.refusal) == (SealedState(backup=1, last_object=7), None)
+    assert (restore.sealed, world.status.refusal) == (SealedState(backup=1, last_object=7, of=SOURCE), None)
     arguments = restore_arguments(declared.restore, restore.identity, 1, "s3://own", restore.sealed)
     assert {"--number=1", "--stream-through=7"} <= set(arguments)
 

@@ -6,17 +6,19 @@ import pytest
 
 from control_plane.clusters import demo
 from control_plane.scenes import look
+from control_plane.shipper import SOURCE
 from control_plane.world import World
 from lakebase_operator.api.bootstrap import Standby
 from lakebase_operator.api.manifest import ManifestError, parse_cluster
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.api.stream import PLANNED
+from lakebase_operator.api.stream import BEFORE_MISSING, PLANNED, SealedState
 from lakebase_operator.plan.branch.roles import RETRY_MS
 from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.core.requests import REQUEST_MS_MAX
 from lakebase_operator.plan.model import (
     DeclareDatabase,
     EnsureMember,
+    ImportJob,
     JobState,
     Observed,
     ObservedJob,
@@ -217,6 +219,44 @@ def test_second_standby_is_refused(has_looked: bool) -> None:
     assert ("taken over" if has_looked else "could not be sealed") in refusal(world)
     assert world.status.reason("OtherStandbyPromoted")
     assert not world.members.by_name
+
+
+@pytest.mark.parametrize(
+    ("fault", "reason", "is_ready"),
+    [
+        ({"missing": 5}, "TakeoverBlocked", False),
+        ({"is_read_only": True}, "TakeoverBlocked", False),
+        ({"is_echoed": False}, "ProbeUnanswered", True),
+        ({"sealed_by": OTHER, "is_provisional": True}, "SealUnconfirmed", True),
+    ],
+)
+def test_regular_look_reports_what_would_spoil_a_takeover(
+    fault: dict[str, object], reason: str, is_ready: bool
+) -> None:
+    """Before the disaster, while the source can still mend it."""
+    world = waiting()
+    world.now += LOOK_MS
+    vars(world.members.stream).update(fault, complete_ms=world.now)
+
+    world.rounds(10)
+
+    assert world.status.reason(reason)
+    assert (world.status.holds("Streaming"), world.status.holds("Ready")) == (False, is_ready)
+
+
+def test_recreated_standby_replaces_a_provisional_seal_and_restores_what_was_accepted() -> None:
+    """Regression: it said that another standby had taken over. All jobs name the source that the look has found."""
+    world = World(demo(standby=STANDBY))
+    vars(world.members.stream).update(sealed_by=OTHER, is_provisional=True, missing=5)
+    steps = world.rounds(10)
+
+    world.ask(RequestKind.PROMOTE, f"{BEFORE_MISSING}5")
+    steps += world.rounds(100)
+
+    assert {it.standby.of for it in steps if isinstance(it, SealJob | StandbyVerificationJob)} == {SOURCE}
+    restored = next(it.sealed for it in steps if isinstance(it, ImportJob))
+    assert restored == SealedState(backup=1, last_object=7, of=SOURCE, missing=5)
+    assert_promoted(world)
 
 
 def test_planned_promotion_fails_if_the_handover_was_cancelled() -> None:

@@ -244,6 +244,41 @@ def test_seal_fences_whatever_the_manifest_says_later() -> None:
     assert (world.status.refusal.request, WEST in world.status.refusal.problem) == (request.id, True)
 
 
+@pytest.mark.parametrize("has_started", [False, True])
+@pytest.mark.parametrize("more", [{}, {"maxLoss": "10s"}])
+def test_sealed_source_is_revived_only_if_its_standby_never_started(more: dict[str, str], has_started: bool) -> None:
+    """Regression: a promotion that failed after its seal left no region that accepted writes."""
+    world = streaming()
+    world.declare(backup=STREAM | more)
+    world.rounds(20)
+    stream = world.members.stream
+    stream.sealed_by, stream.is_provisional = WEST, not has_started
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+    commits, request = len(world.acknowledged), world.ask(RequestKind.REVIVE)
+
+    if has_started:
+        assert_stays_fenced(world)
+        assert world.status.refusal is not None
+        assert (world.status.refusal.request, world.status.refusal.problem) == (request.id, "the stream is sealed")
+    else:
+        world.until("current", lambda: world.status.holds("Streaming") and len(world.acknowledged) > commits)
+        assert (stream.sealed_by, stream.max_loss_ms, world.status.refusal) == (None, 10_000 if more else 0, None)
+
+
+def test_revival_needs_the_bucket_that_has_the_seal() -> None:
+    """Another bucket cannot tell whether the standby has started."""
+    world = streaming()
+    world.members.stream.sealed_by, world.members.stream.is_provisional = WEST, True
+    world.until("fenced", lambda: world.status.holds("Fenced"))
+    world.declare(backup=STREAM | {"to": {"url": "s3://north/demo"}})
+
+    world.ask(RequestKind.REVIVE)
+
+    assert_stays_fenced(world)
+    assert world.status.refusal is not None
+    assert "for s3://west/demo again" in world.status.refusal.problem
+
+
 def fenced_with_unknown_end(*, is_sealed: bool, replicas: int = 0) -> World:
     """A fenced lakebase whose safekeepers have not heard that its last commit was acknowledged."""
     world = streaming(compute={"replicas": replicas})

@@ -14,6 +14,12 @@ STANDBY_PHASE = "Standby"
 LIMIT_DEFERRED = "maxLoss applies only once this lakebase's own stream has been current"
 PLANNED = "planned"
 """The `to` of a request to promote that must lose nothing."""
+BEFORE_MISSING = "before-missing-"
+"""With an object's number, the `to` of a request to promote that gives up the commits from that object on."""
+NOT_ECHOED = (
+    "the source does not answer this standby's probes: either it writes to another bucket, of which this one is a replica, "
+    "and would never see the seal, or its engine is too old to answer"
+)
 HANDED_OVER = "writes have ended for a handover: promote the standby, or run `handover --cancel`"
 
 
@@ -58,10 +64,13 @@ class StreamStatus(OperatorModel):
     shipper: str = ""
     """The member that writes the stream; empty while none is needed."""
     sealed_by: str = ""
-    """UUID of the lakebase that has taken over. This one is then fenced for good, whatever its manifest says."""
+    """UUID of the lakebase that has taken over. This one is then fenced, whatever its manifest says."""
+    revival: str = Field(default="", exclude_if=lambda value: not value)
+    """The request for which the seal is being withdrawn."""
+    revival_ms: int = Field(default=0, exclude_if=lambda value: not value)
     handover: Handover | None = Field(default=None, exclude_if=lambda value: value is None)
     cancelled: int = 0
-    """The number of the last handover that was cancelled."""
+    """The number of the last handover that was cancelled, or that the seal has."""
     max_loss_ms: int = Field(default=0, exclude_if=lambda value: not value)
     """The `maxLoss` that all computes obey, so that the stream may promise it."""
     withdrawing_ms: int = Field(default=0, exclude_if=lambda value: not value)
@@ -106,10 +115,19 @@ class ShipperReport:
 
 
 def sealed_text(by: str) -> str:
-    """Says why a lakebase is fenced for good, and where its last commits are."""
+    """Says why a lakebase is fenced after a seal, and where its last commits are."""
     return (
         f"the standby {by} has taken over, so this lakebase accepts no writes and makes no backups any more; "
-        "commits that did not reach the standby can be read in a branch, or with `export`"
+        "commits that did not reach the standby can be read in a branch, or with `export`. "
+        "If that standby never started, run `revive` here"
+    )
+
+
+def other_standby_text(by: str) -> str:
+    """Says why a standby cannot be promoted any more, and how to get the data all the same."""
+    return (
+        f"another standby, {by}, has taken over already. If that lakebase no longer exists, "
+        "create a new one with bootstrap.restore from the same URL"
     )
 
 
@@ -125,6 +143,24 @@ class StreamReach(OperatorModel):
     sealed_by: str = ""
     max_loss_ms: int = Field(default=0, exclude_if=lambda value: not value)
     """The source acknowledges no commit later than this behind the stream; 0 if it has no `maxLoss`."""
+    of: str = Field(default="", exclude_if=lambda value: not value)
+    """The source's UUID. Empty if the engine is too old to check a takeover, and then so are the following fields."""
+    missing: int = Field(default=0, exclude_if=lambda value: not value)
+    """The number of an object that the stream lacks. The fields above then describe a restore that ends before it."""
+    obstacle: str = Field(default="", exclude_if=lambda value: not value)
+    """Any other reason why a takeover would fail."""
+    is_echoed: bool | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Whether the source answers this standby's probes, and so would see a seal. Absent until it has had time to."""
+    is_provisional: bool = Field(default=False, exclude_if=lambda value: not value)
+    """The lakebase `sealedBy` has not started, so the source or another standby can still take its place."""
+
+    @property
+    def missing_text(self) -> str:
+        """Says what a missing object means, and what to do."""
+        return (
+            f"object {self.missing} of the stream is missing, so later commits cannot be restored: run `backup` at the source. "
+            "If the source is lost, `promote --before-missing` takes over without those commits"
+        )
 
 
 class SealedState(OperatorModel):
@@ -132,6 +168,11 @@ class SealedState(OperatorModel):
 
     backup: int
     last_object: int
+    """The seal's number. Both numbers are 0 if a lost status had them."""
+    of: str = Field(default="", exclude_if=lambda value: not value)
+    """The source's UUID."""
+    missing: int = Field(default=0, exclude_if=lambda value: not value)
+    """The restore ends before this object, if that is still missing."""
 
 
 class StandbyStatus(OperatorModel):
@@ -163,6 +204,8 @@ class StandbyStatus(OperatorModel):
     """The request for which the stream is being sealed."""
     promotion_ms: int = 0
     is_planned: bool = False
+    accepted_missing: int = Field(default=0, exclude_if=lambda value: not value)
+    """The missing object before which the promotion was asked to end."""
     seal: str = ""
     """What the sealed stream has, in words. Once this is set, the standby becomes an ordinary lakebase."""
     sealed: SealedState | None = Field(default=None, exclude_if=lambda value: value is None)
@@ -174,8 +217,15 @@ class StandbyStatus(OperatorModel):
 
     @property
     def other_standby(self) -> str:
-        """The UUID in the stream's seal, unless it is this lakebase's."""
-        return self.reach.sealed_by if self.reach is not None and self.reach.sealed_by != self.cluster else ""
+        """The UUID in the stream's seal, unless it is this lakebase's, or one that a promotion could replace."""
+        reach = self.reach
+        return reach.sealed_by if reach and reach.sealed_by != self.cluster and not reach.is_provisional else ""
+
+    @property
+    def unstarted_standby(self) -> str:
+        """The UUID in another standby's provisional seal, which a promotion replaces."""
+        reach = self.reach
+        return reach.sealed_by if reach and reach.sealed_by != self.cluster and reach.is_provisional else ""
 
     @property
     def is_comparison_due(self) -> bool:

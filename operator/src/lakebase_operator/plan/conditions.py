@@ -361,6 +361,24 @@ def _degraded(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     return Condition.of("Degraded", True, *worst) if worst else Condition.of("Degraded", False, "Well")
 
 
+def _import_failure(draft: Draft, message: str) -> str:
+    """The engine's message with advice. A field takes the place of the engine's option, which the user has never typed."""
+    message, standby = (
+        message.replace("give --at ", "give a new lakebase bootstrap.restore with at: "),
+        draft.stored.standby,
+    )
+    if standby is None:
+        advice = "fix the cause, delete this lakebase and apply its manifest again"
+    elif standby.sealed is not None and standby.sealed.of:
+        advice = (
+            "fix the cause, delete this lakebase with its data, apply its manifest and run `promote` again. "
+            "Or run `revive` at the source, to write there again"
+        )
+    else:
+        advice = "fix the cause, and create a new lakebase with bootstrap.restore from the same URL"
+    return f"{message}; there is no database yet: {advice}"
+
+
 def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | None) -> _Problems:
     """Yields the problems that a person should know about, the worst first."""
     stored, observed, failover = draft.stored, draft.observed, draft.stored.failover
@@ -375,8 +393,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         )
         yield "EndOfLogBelowCommit", text
     if failed_import := given_up(draft):
-        advice = "there is no database yet: fix the cause, delete this lakebase and apply its manifest again"
-        yield "ImportFailed", f"{failed_import.message}; {advice}"
+        yield "ImportFailed", _import_failure(draft, failed_import.message)
     if ahead is not None:
         text = (
             f"page servers have pages as of {format_lsn(ahead.applied)}, but the safekeepers' WAL ends earlier, "

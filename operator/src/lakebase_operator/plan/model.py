@@ -340,6 +340,8 @@ class RequestKind(StrEnum):
     PROMOTE = "promote"
     HANDOVER = "handover"
     CANCEL_HANDOVER = "cancel-handover"
+    REVIVE = "revive"
+    """Withdraws the seal of a standby that never started."""
 
 
 RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO, RequestKind.UPGRADE)

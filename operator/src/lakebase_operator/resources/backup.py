@@ -61,8 +61,12 @@ def restore_arguments(
     """Returns the arguments that make the lakebase `identity` from a backup."""
     chosen = {"from": restore.source, "of": restore.of, "at": restore.at, "number": restore.number}
     if sealed is not None:
-        chosen |= {"number": sealed.backup, "stream-through": sealed.last_object}
+        chosen |= {"number": sealed.backup, "stream-through": sealed.last_object, "before-missing": sealed.missing}
+        chosen |= {"of": restore.of or sealed.of}
     found = ["backup", "restore", *(f"--{name}={value}" for name, value in chosen.items() if value)]
     found += [f"--object-storage={object_storage_url}", f"--cluster={identity.cluster}", f"--branch={identity.branch}"]
     found.append(f"--shards={shards}")
+    if sealed is not None and not sealed.last_object:
+        # The seal was not read, and may have been withdrawn.
+        found.append("--sealed")
     return [*found, "--copy-first"] if restore.copy_first else found

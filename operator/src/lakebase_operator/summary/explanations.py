@@ -178,8 +178,8 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         weight=Weight.WORK,
     ),
     "StreamSealed": Explanation(
-        "A standby has taken over. This lakebase will never accept writes again.",
-        "Send clients to the standby. Commits that did not reach it can be read in a branch:",
+        "A standby has taken over, so this lakebase accepts no writes.",
+        "Send clients to the standby, or run `revive` if it never started. Read the commits that it lacks in a branch:",
         "branch create",
         Weight.OUTAGE,
         quotes=False,
@@ -219,6 +219,18 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Copy the source's passwords and certificate authority. They are compared again within a minute.",
     ),
     "OtherStandbyPromoted": Explanation("Another standby has taken over, so this one never can.", "Delete it."),
+    "TakeoverBlocked": Explanation(
+        "A takeover would be refused now.", "Remove the cause, and check again:", "promote --dry-run"
+    ),
+    "SealUnconfirmed": Explanation(
+        "Another standby has begun to take over, so the source accepts no writes.",
+        "If that standby has failed or was deleted, run `revive` at the source, or take over here:",
+        "promote",
+    ),
+    "ProbeUnanswered": Explanation(
+        "The source may go on accepting writes after a takeover, even with backup.maxLoss.",
+        "Let spec.standby.from name the very bucket of the source's backup.to, or upgrade the source's engine.",
+    ),
     # Pooler, Lakehouse, RolesApplied
     "NoPoolerServes": Explanation("Clients cannot connect through the pooler.", _LOGS, "logs"),
     "MirrorStarting": Explanation("The mirror of tables in the lakehouse is starting.", weight=Weight.WORK),

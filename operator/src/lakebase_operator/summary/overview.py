@@ -7,7 +7,7 @@ from urllib.parse import quote
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.migration_status import MIGRATION_STREAMS
 from lakebase_operator.api.point_in_time import Time, parse_moment
-from lakebase_operator.api.quantities import size_text, spell_duration
+from lakebase_operator.api.quantities import format_duration, size_text, spell_duration
 from lakebase_operator.api.schedule import local_time
 from lakebase_operator.api.slot_status import SLOTS_VALID
 from lakebase_operator.api.status import FailoverCause
@@ -279,6 +279,11 @@ def _standby(situation: Situation) -> Iterator[Row]:
         return
     if state.lag_ms is not None:
         yield Row("stream", f"{state.source} was {state.lag_ms / 1000:.1f} s behind {ago(state.looked_ms, now_ms)}")
+    if (reach := state.reach) is not None and reach.is_echoed is None:
+        yield Row("source", "it is not known yet whether it would see a takeover")
+    elif reach is not None and reach.is_echoed:
+        limit = f", and has maxLoss: {format_duration(reach.max_loss_ms)}" if reach.max_loss_ms else ""
+        yield Row("source", f"reads this bucket{limit}")
     if not state.verification_problem:
         yield Row("verified", ago(state.verification_ms, now_ms) if state.verification_ms else "never")
     if state.reach is not None:

@@ -1,4 +1,4 @@
-"""`promote` on both platforms: shows what may be lost, asks, and waits until the standby accepts writes."""
+"""`promote` on both platforms: checks, shows what may be lost, asks, and waits until the standby accepts writes."""
 
 import uuid
 from collections.abc import Callable, Iterator
@@ -6,7 +6,16 @@ from collections.abc import Callable, Iterator
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.api.stream import LIMIT_DEFERRED, PLANNED, STANDBY_PHASE, StandbyStatus, StreamReach
+from lakebase_operator.api.stream import (
+    BEFORE_MISSING,
+    LIMIT_DEFERRED,
+    NOT_ECHOED,
+    PLANNED,
+    STANDBY_PHASE,
+    StandbyStatus,
+    StreamReach,
+    other_standby_text,
+)
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
@@ -17,9 +26,15 @@ from lakebase_operator.user_messages import CommandFailed
 
 _LIVE_MS_MAX = 30_000
 """A source whose stream was no further behind probably still runs."""
+_NO_ECHO_YET = (
+    "the source has answered no probe of this standby yet, so it is not known whether it would see the seal: "
+    "this bucket could be a replica of the one that it writes to"
+)
 
 
-def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeout: float) -> None:
+def promote(
+    lakebase: Target, person: Person, *, yes: bool, dry_run: bool, before_missing: bool, timeout: float
+) -> None:
     """Raises: CommandFailed."""
     lakebase.check_running()
     only_lakebase(lakebase, "promote")
@@ -32,14 +47,16 @@ def promote(lakebase: Target, person: Person, *, yes: bool, dry_run: bool, timeo
     # If the handover is cancelled meanwhile, commits would be lost that the person was not told of.
     to = PLANNED if state.reach is not None and state.reach.is_ended else ""
     if not state.seal:
+        if missing := _reach(state).missing:
+            if not before_missing:
+                raise CommandFailed(f"nothing was changed, since {_reach(state).missing_text}")
+            to = f"{BEFORE_MISSING}{missing}"
         for line in (*_losses(state), *_logins(lakebase, state), *_manifests(state)):
             person.tell(line)
         if dry_run:
             return
         if not yes:
-            person.confirm(
-                f"Promote {lakebase.name}? The source will never accept writes again once it learns of this."
-            )
+            person.confirm(f"Promote {lakebase.name}? The source stops accepting writes once it learns of this.")
             shown, state = state, _look(lakebase, person, timeout)
             if not state.seal and (why := _what_got_worse(_reach(shown), _reach(state))):
                 raise CommandFailed(f"nothing was changed, since {why}: run `{lakebase.command('promote')}` again")
@@ -68,13 +85,19 @@ def _reach(state: StandbyStatus) -> StreamReach:
     if state.look_problem or state.reach is None:
         raise CommandFailed(f"nothing was changed, since the stream cannot be read: {state.look_problem}")
     if state.other_standby:
-        raise CommandFailed(f"another standby, {state.other_standby}, has taken over already")
+        raise CommandFailed(other_standby_text(state.other_standby))
+    if state.reach.obstacle:
+        raise CommandFailed(f"nothing was changed, since {state.reach.obstacle}")
     return state.reach
 
 
 def _what_got_worse(shown: StreamReach, now: StreamReach) -> str:
-    if now.has_gap and not shown.has_gap:
+    if (now.has_gap and not shown.has_gap) or now.missing not in (0, shown.missing):
         return "the stream has got a gap meanwhile"
+    if now.sealed_by != shown.sealed_by:
+        return "another standby was promoted, or the source was revived meanwhile"
+    if shown.is_echoed and not now.is_echoed:
+        return "the source has stopped answering this standby's probes meanwhile"
     if shown.max_loss_ms and not now.is_ended and not 0 < now.max_loss_ms <= shown.max_loss_ms:
         return "the source's maxLoss was raised or removed meanwhile"
     return ""
@@ -84,7 +107,9 @@ def _promise(reach: StreamReach, to: str) -> Iterator[str]:
     """What holds for the source, by the look just before the seal. The seal's own words name a gap."""
     if to == PLANNED:
         return
-    if reach.max_loss_ms:
+    if not reach.is_echoed:
+        yield "it is not known whether the source has stopped committing: keep its clients away until its status says so"
+    elif reach.max_loss_ms:
         yield f"the stream last promised maxLoss: {format_duration(reach.max_loss_ms)}, so the source has stopped committing"
     else:
         yield "the stream promised no maxLoss, so the source may commit until it sees the seal"
@@ -139,22 +164,34 @@ def _promotion_step(state: StandbyStatus | None) -> str:
 def _losses(state: StandbyStatus) -> Iterator[str]:
     """Raises: CommandFailed if no promotion can succeed."""
     reach = _reach(state)
+    if not reach.of:
+        yield "this engine is too old to check the stream's objects and the keys, and `revive` cannot withdraw its seal"
+    if state.unstarted_standby:
+        yield f"the standby {state.unstarted_standby} has sealed the stream, but has not started: this one takes its place"
+    if not reach.is_echoed:
+        yield _NO_ECHO_YET if reach.is_echoed is None else NOT_ECHOED
     if reach.is_ended and not reach.has_gap:
         yield "the source has handed over: no commit is lost"
+        if not reach.is_echoed:
+            yield "do not run `handover --cancel` there afterwards: with a replicated bucket, both sides would then write"
         return
     if state.lag_ms is None:
         yield f"it is unknown which commits {state.source} lacks"
     else:
         since = f"{format_time(reach.complete_ms)} ({state.lag_ms / 1000:.1f} s ago)"
         yield f"{state.source} has every commit from before {since}; later ones may be lost"
-    if reach.has_gap:
+    if reach.missing:
+        yield f"object {reach.missing} of the stream is missing: you get only the commits before it"
+    elif reach.has_gap:
         yield "the stream has a gap, or the source was restored or upgraded since its last backup: you get the state before that"
     if state.verification_problem:
         yield f"the last verification has failed: {state.verification_problem}"
     if state.lag_ms is not None and state.lag_ms < _LIVE_MS_MAX:
         yield "the source may still be running: to lose nothing, run `handover` there first"
-    if reach.max_loss_ms:
-        limit = format_duration(reach.max_loss_ms)
+    limit = format_duration(reach.max_loss_ms)
+    if reach.max_loss_ms and not reach.is_echoed:
+        yield f"the promotion waits for the source's maxLoss of {limit}, but that stops the source only if it reads this bucket"
+    elif reach.max_loss_ms:
         loss = "" if reach.has_gap else f", and at most {limit} of commits are lost"
         yield f"the source has maxLoss: {limit}, for which the promotion waits. Then only this lakebase writes{loss}"
         yield "that does not hold if maxLoss was removed there while the source could not reach that bucket"

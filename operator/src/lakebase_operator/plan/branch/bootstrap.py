@@ -7,6 +7,7 @@ Each part leaves alone what already exists, and says what it waits for.
 from dataclasses import replace
 
 from lakebase_operator.api.status import Condition, Configuration, SafekeeperGrant
+from lakebase_operator.api.stream import SealedState
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.lost_page_servers import PAGE_SERVER_SILENT_MS_MAX, is_attaching
 from lakebase_operator.plan.branch.preparation import first_start
@@ -115,7 +116,8 @@ def _import(draft: Draft, job: ObservedJob | None) -> None:
         draft.wait(f"bootstrap: the import waits: {job.message}")
     attempts = state.import_attempts if state.import_generation == observed.generation else 0
     if attempts > 0 and not _has_failed(draft, job):
-        sealed = draft.stored.standby.sealed if draft.stored.standby else None
+        standby = draft.stored.standby
+        sealed = standby and (standby.sealed or SealedState(backup=0, last_object=0))
         draft.do(ImportJob(identity, draft.spec.page_servers.first_shards, _key(draft), sealed))
     elif attempts < IMPORT_ATTEMPTS_MAX or _is_due_again(draft) or _was_interrupted(job):
         if state.import_attempts > 0:

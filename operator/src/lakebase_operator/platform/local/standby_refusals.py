@@ -23,7 +23,7 @@ def standby_refusal(store: Store) -> str:
     stream = status.get("stream")
     fields = cast("dict[str, object]", stream) if isinstance(stream, dict) else {}
     if fields.get("sealedBy"):
-        return "is fenced for good, because a standby has taken over: connect to that one"
+        return "is fenced, because a standby has taken over: connect to that one"
     if fields.get("handover"):
         return "is fenced for a handover: connect to its standby once that is promoted"
     return ""

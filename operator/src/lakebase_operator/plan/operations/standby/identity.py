@@ -1,6 +1,7 @@
 """The UUID that a standby gets at its promotion. It goes into the seal, and into the certificate authority."""
 
 from hashlib import sha256
+from uuid import UUID
 
 from lakebase_operator.api.bootstrap import Standby
 
@@ -23,6 +24,11 @@ def is_promoted_from(declared: Standby, cluster: str) -> bool:
 def is_promotion_of(declared: Standby, resource_uid: str, cluster: str) -> bool:
     """Whether that promotion was of this very resource, and not of an earlier one with the same name and manifest."""
     return is_promoted_from(declared, cluster) and cluster.startswith(_of_resource(resource_uid))
+
+
+def probe_uuid(declared: Standby, resource_uid: str) -> str:
+    """Names a standby's probes. Equal URLs and endpoints may be different buckets in two regions, so the resource counts, too."""
+    return str(UUID(bytes=sha256(f"{resource_uid} {declared.source} {declared.endpoint}".encode()).digest()[:16]))
 
 
 def _of_resource(uid: str) -> str:

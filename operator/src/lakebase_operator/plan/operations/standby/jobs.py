@@ -1,8 +1,18 @@
 """Runs one job of a standby or of a handover to its end."""
 
+import re
+
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.model import JobState, ObservedJob, RemoveJob, Result
 from lakebase_operator.plan.operations.standby.step_types import StreamJob
+
+JOB_MS_MAX = 300_000
+"""After this time a look is begun anew, and a seal or a revival is given up."""
+
+
+def engine_words(message: str) -> str:
+    """A failed job's message without the engine's command, which the user has never typed."""
+    return re.split(r"backup (?:list|stream): |(?<!\S)lakebase: ", message)[-1]
 
 
 def follow_job(draft: Draft, name: str, step: StreamJob | None) -> ObservedJob | None:

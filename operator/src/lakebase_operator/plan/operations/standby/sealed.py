@@ -1,21 +1,24 @@
-"""Fences a lakebase for good once its stream is sealed.
+"""Fences a lakebase once its stream is sealed, and revives it on request if the standby never started.
 
 The status keeps the seal, so no change of the manifest lifts the fence. After a lost status the shipper finds the seal again, and
-`core/seal.py` holds up a new primary until then.
+`core/seal.py` holds up a new primary until then. A revival lifts the fence only after it has won the stream's next number against
+the standby's confirmation of its seal.
 """
 
 from itertools import pairwise
 
 from lakebase_operator.api.cluster import Declared, LakebaseCluster
-from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.status import ClusterStatus, Refusal
 from lakebase_operator.api.stream import HandoverPhase, StreamStatus, sealed_text
 from lakebase_operator.plan.core.computes import lacks_reported_commit
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
-from lakebase_operator.plan.core.requests import pending_request, refuse
+from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pending_request, refuse
 from lakebase_operator.plan.core.seal import shipper_report
-from lakebase_operator.plan.model import RequestKind, Result
-from lakebase_operator.plan.operations.standby.step_types import CommitLogEnd
+from lakebase_operator.plan.model import JobState, Request, RequestKind, Result
+from lakebase_operator.plan.operations.standby.jobs import JOB_MS_MAX, engine_words, follow_job
+from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, CommitLogEnd, ReviveJob
+from lakebase_operator.resources.shipper import shipper_name, stream_store
 
 _READING = (RequestKind.PREVIEW, RequestKind.WAKE_STORAGE)
 
@@ -32,21 +35,59 @@ def in_effect(cluster: Declared, status: ClusterStatus) -> Declared:
 def notice_seal(draft: Draft, _log: Log) -> None:
     """Stores the seal that the shipper reports. From then on, refuses the requests that would write."""
     stored, report = draft.stored, shipper_report(draft)
-    if stored.sealed_by:
-        if request := pending_request(draft, *(kind for kind in RequestKind if kind not in _READING)):
+    if stored.stream is not None and stored.sealed_by:
+        if stored.stream.revival:
+            _follow_revival(draft, stored.stream)
+        elif request := pending_request(draft, RequestKind.REVIVE):
+            _begin_revival(draft, stored.stream, request)
+        elif request := pending_request(draft, *(kind for kind in RequestKind if kind not in _READING)):
             refuse(draft, request, sealed_text(stored.sealed_by))
             # This ends the plan: later recipes would advise to release the fence.
             draft.grant(last_request=request.id)
     elif report is not None and report.sealed_by:
         url = stored.stream.url if stored.stream else ""
-        draft.grant(stream=StreamStatus(url=url, sealed_by=report.sealed_by, max_loss_ms=report.max_loss_ms))
+        sealed = StreamStatus(url=url, sealed_by=report.sealed_by, max_loss_ms=report.max_loss_ms)
+        draft.grant(stream=sealed.but(cancelled=report.handover))
         draft.event("StreamSealed", sealed_text(report.sealed_by), warning=True)
+    elif request := pending_request(draft, RequestKind.REVIVE):
+        refuse(draft, request, "this lakebase has seen no seal in its stream")
+
+
+def _begin_revival(draft: Draft, state: StreamStatus, request: Request) -> None:
+    store = stream_store(draft.as_written)
+    if request.asked_ms < draft.observed.now_ms - REQUEST_MS_MAX:
+        refuse(draft, request, "the request is older than five minutes: ask again")
+    elif store is None or state.url not in ("", store.url):
+        refuse(draft, request, f"declare spec.backup.stream for {state.url or 'the sealed stream'} again first")
+    else:
+        draft.grant(stream=state.but(url=store.url, revival=request.id, revival_ms=draft.observed.now_ms))
+    draft.grant(last_request=request.id)
+
+
+def _follow_revival(draft: Draft, state: StreamStatus) -> None:
+    store, number, job = stream_store(draft.as_written), state.cancelled + 1, None
+    if store is not None and store.url == state.url:
+        job = follow_job(
+            draft, STANDBY_JOB, ReviveJob(store, f"revive-{state.revival}", draft.identity.cluster, number)
+        )
+    ended = state.but(revival="", revival_ms=0)
+    if job is not None and job.state is JobState.SUCCEEDED:
+        if (name := shipper_name(draft.name)) in draft.observed.members:
+            # A shipper that has seen the seal reads the stream no more.
+            draft.wait(f"the revival waits until {name} is removed")
+            return
+        draft.grant(stream=ended.but(sealed_by="", cancelled=number))
+        draft.event("Revived", f"the standby {state.sealed_by} never started, and its seal is withdrawn")
+    elif job is not None or draft.since_ms(state.revival_ms) >= JOB_MS_MAX:
+        why = engine_words(job.message) if job else "the job did not end: ask again"
+        draft.note(stream=ended, refusal=Refusal(request=state.revival, problem=why[:REASON_CHARACTERS]))
+        draft.event(REFUSED, f"revive: {why}", warning=True)
 
 
 def commit_log_end(draft: Draft, log: Log) -> None:
     """Has the end of a sealed log committed, so that branches and exports have the last commits of a writer that was killed.
 
-    No writer will ever be elected for that. The term stays with `NOBODY`, so the fence stands throughout. Safekeepers may forget
+    No writer is elected for that. The term stays with `NOBODY`, so the fence stands throughout. Safekeepers may forget
     the result in a restart, and the step is then repeated.
     """
     stored = draft.stored

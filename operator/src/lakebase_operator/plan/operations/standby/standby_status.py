@@ -2,7 +2,14 @@
 
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import Condition
-from lakebase_operator.api.stream import LOGINS_MATCH, STANDBY_PHASE, STREAMING, StandbyStatus
+from lakebase_operator.api.stream import (
+    LOGINS_MATCH,
+    NOT_ECHOED,
+    STANDBY_PHASE,
+    STREAMING,
+    StandbyStatus,
+    other_standby_text,
+)
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 
 LAG_MS_MAX = 60_000
@@ -14,7 +21,14 @@ def describe_standby(draft: Draft, state: StandbyStatus) -> None:
     """Takes the place of `conditions.describe`."""
     observed, (reason, text) = draft.observed, _judge(draft, state)
     # A silent source is no fault of the standby, and is when it is needed.
-    is_ready = reason in ("StreamCurrent", "SourceSilent", "SourceHandedOver", "StreamGap")
+    is_ready = reason in (
+        "StreamCurrent",
+        "SourceSilent",
+        "SourceHandedOver",
+        "StreamGap",
+        "ProbeUnanswered",
+        "SealUnconfirmed",
+    )
     conditions = [
         Condition.of("Ready", is_ready, STANDBY_PHASE if is_ready else reason, "" if is_ready else text),
         Condition.of(STREAMING, reason == "StreamCurrent", reason, text),
@@ -47,7 +61,11 @@ def _judge(draft: Draft, state: StandbyStatus) -> tuple[str, str]:
     if (reach := state.reach) is None:
         return "StreamStarting", "the first look at the stream is under way"
     if state.other_standby and not state.seal:
-        return "OtherStandbyPromoted", f"the lakebase {reach.sealed_by} has taken over"
+        return "OtherStandbyPromoted", other_standby_text(state.other_standby)
+    if reach.obstacle or reach.missing:
+        return "TakeoverBlocked", reach.obstacle or reach.missing_text
+    if state.unstarted_standby and not state.seal:
+        return "SealUnconfirmed", f"the standby {state.unstarted_standby} has sealed the stream, but has not started"
     if state.verification_problem:
         return "StreamUnsound", state.verification_problem
     if reach.has_gap:
@@ -59,4 +77,6 @@ def _judge(draft: Draft, state: StandbyStatus) -> tuple[str, str]:
             "SourceSilent",
             f"commits since {format_time(reach.complete_ms)} would be lost" if reach.complete_ms else "",
         )
+    if reach.is_echoed is False:
+        return "ProbeUnanswered", NOT_ECHOED
     return "StreamCurrent", ""

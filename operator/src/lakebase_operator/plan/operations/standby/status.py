@@ -110,10 +110,12 @@ def _judge_report(draft: Draft, report: ShipperReport) -> tuple[str, str]:
     return _CURRENT, ""
 
 
-def _is_handing_over(status: ClusterStatus) -> bool:
+def _is_moving(status: ClusterStatus) -> bool:
+    if status.stream is not None and status.stream.revival:
+        return True
     return status.handover is not None and status.handover.phase is not HandoverPhase.ENDED
 
 
 STREAM = Reporter(
-    conditions=_conditions, is_urgent=lambda it: _is_handing_over(it) or it.is_being_promoted, is_busy=_is_handing_over
+    conditions=_conditions, is_urgent=lambda it: _is_moving(it) or it.is_being_promoted, is_busy=_is_moving
 )

@@ -9,6 +9,7 @@ from lakebase_operator.api.majors import MAJORS
 from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.job_model import RunJob
+from lakebase_operator.plan.operations.standby.identity import probe_uuid
 from lakebase_operator.resources.backup import VERIFICATION_JOB, verification_arguments
 from lakebase_operator.resources.job import ExpectedLine, JobDescription, JobSite, Priority
 from lakebase_operator.resources.outline import OUTLINE_VARIABLE
@@ -28,12 +29,17 @@ class StreamLookJob(RunJob):
     """That of the standby's manifest, to be compared with the source's."""
 
     def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
-        """The whole list may be longer than a pod's message."""
+        """The whole list may be longer than a pod's message. With LAKEBASE_STANDBY, the engine also runs the checks of a seal and
+        writes a probe; an older engine ignores it, but would refuse an option.
+        """
         return JobDescription(
             name=STANDBY_JOB,
             key=self.key,
             arguments=["backup", "list", *_source(self.standby), "--json"],
-            variables={OUTLINE_VARIABLE: self.outline},
+            variables={
+                "LAKEBASE_STANDBY": probe_uuid(self.standby, cluster.metadata.uid),
+                OUTLINE_VARIABLE: self.outline,
+            },
             backup_store=self.standby.storage,
             expects=ExpectedLine('"stream":{[^}]*}', no_stream(self.standby), is_report=True),
         )
@@ -48,14 +54,24 @@ class SealJob(RunJob):
     by: str
     is_planned: bool = False
     """Fail unless the source has handed over."""
+    is_provisional: bool = False
+    """The restore makes the seal final. An older engine knows neither this nor the next two options."""
+    replaces: str = ""
+    before_missing: int = 0
 
     def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
         """Its message says what the sealed stream has."""
-        planned = ["--planned"] if self.is_planned else []
+        options = {
+            "--planned": self.is_planned,
+            "--provisional": self.is_provisional,
+            f"--replaces={self.replaces}": self.replaces,
+            f"--before-missing={self.before_missing}": self.before_missing,
+        }
+        chosen = [option for option, is_chosen in options.items() if is_chosen]
         return JobDescription(
             name=STANDBY_JOB,
             key=self.key,
-            arguments=["backup", "stream", "seal", *_source(self.standby), f"--by={self.by}", *planned],
+            arguments=["backup", "stream", "seal", *_source(self.standby), f"--by={self.by}", *chosen],
             backup_store=self.standby.storage,
             expects=ExpectedLine(f".*sealed.*{self.by}.*", "the seal was not confirmed", is_report=True),
         )
@@ -162,7 +178,28 @@ class OutlineJob(RunJob):
         )
 
 
-StreamJob = OutlineJob | StreamLookJob | SealJob | StandbyVerificationJob | EndStreamJob | CancelEndJob
+@dataclass(frozen=True)
+class ReviveJob(RunJob):
+    """`lakebase backup stream revive`. It also cancels the handovers up to `number`."""
+
+    store: ObjectStorage
+    key: str
+    cluster: str
+    number: int
+
+    def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
+        """It fails if the seal is final."""
+        found = [f"--from={self.store.url}", f"--of={self.cluster}", f"--handover={self.number}"]
+        return JobDescription(
+            name=STANDBY_JOB,
+            key=self.key,
+            arguments=["backup", "stream", "revive", *found],
+            backup_store=self.store,
+            expects=ExpectedLine("is withdrawn", "the withdrawal of the seal was not confirmed"),
+        )
+
+
+StreamJob = OutlineJob | StreamLookJob | SealJob | StandbyVerificationJob | EndStreamJob | CancelEndJob | ReviveJob
 
 
 @dataclass(frozen=True)

@@ -14,14 +14,21 @@ from lakebase_operator.api.backup import DAY_MS, VerificationInterval
 from lakebase_operator.api.bootstrap import UUID_PATTERN, Standby
 from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
 from lakebase_operator.api.status import Refusal
-from lakebase_operator.api.stream import PLANNED, SealedState, StandbyStatus, StreamReach
+from lakebase_operator.api.stream import (
+    BEFORE_MISSING,
+    PLANNED,
+    SealedState,
+    StandbyStatus,
+    StreamReach,
+    other_standby_text,
+)
 from lakebase_operator.plan.branch.rebuild_status import find_identity
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import REFUSED, REQUEST_MS_MAX, pending_request, refuse
 from lakebase_operator.plan.model import JobState, RemoveJob, Request, RequestKind
 from lakebase_operator.plan.operations.standby.identity import is_promoted_from, is_promotion_of, promoted_uuid
-from lakebase_operator.plan.operations.standby.jobs import follow_job
+from lakebase_operator.plan.operations.standby.jobs import JOB_MS_MAX, engine_words, follow_job
 from lakebase_operator.plan.operations.standby.logins import follow_logins, take_logins
 from lakebase_operator.plan.operations.standby.outline import own_outline
 from lakebase_operator.plan.operations.standby.standby_status import describe_standby
@@ -36,8 +43,6 @@ from lakebase_operator.resources.backup import VERIFICATION_JOB
 from lakebase_operator.resources.outline import differences_in
 
 LOOK_MS = 60_000
-JOB_MS_MAX = 300_000
-"""After this time a look is begun anew, and a seal is given up."""
 FIRST_LOOK_MS_MAX = 30_000
 """For this long, a promoted standby that has lost its status waits for a look."""
 VERIFICATION_RETRY_MS = 3_600_000
@@ -52,6 +57,11 @@ class _Stream(BaseModel, defer_build=True):
     is_ended: bool
     sealed_by: str | None
     max_loss_ms: int = 0
+    of: str = ""
+    missing: int | None = None
+    obstacle: str | None = None
+    is_echoed: bool | None = None
+    is_provisional: bool = False
 
 
 def is_waiting(draft: Draft) -> bool:
@@ -100,7 +110,8 @@ def end_waiting(draft: Draft, _log: Log) -> None:
     """Refuses a late request, and removes the job of a seal or of a past handover. `keep_backups` removes a verification."""
     if request := pending_request(draft, RequestKind.LOOK, RequestKind.PROMOTE):
         refuse(draft, request, "this lakebase is no waiting standby")
-    if STANDBY_JOB in draft.observed.jobs and draft.stored.handover is None:
+    is_reviving = draft.stored.stream is not None and draft.stored.stream.revival
+    if STANDBY_JOB in draft.observed.jobs and draft.stored.handover is None and not is_reviving:
         draft.do(RemoveJob(STANDBY_JOB))
 
 
@@ -124,6 +135,8 @@ def _take_up(draft: Draft, declared: Standby, state: StandbyStatus, request: Req
         # The seal of an earlier request may still arrive, so its UUID is kept.
         if not is_promoted_from(declared, state.cluster):
             state = state.but(cluster=promoted_uuid(declared, draft.cluster.metadata.uid, request.id))
+        missing = re.fullmatch(f"{BEFORE_MISSING}([0-9]{{1,18}})", request.to)
+        state = state.but(accepted_missing=int(missing[1]) if missing else 0)
         return state.but(promotion=request.id, promotion_ms=draft.observed.now_ms, is_planned=request.to == PLANNED)
     refuse(draft, request, why)
     return state
@@ -135,7 +148,7 @@ def _obstacle(draft: Draft, state: StandbyStatus, request: Request) -> str:
     if request.asked_ms < draft.observed.now_ms - REQUEST_MS_MAX:
         return "the request is older than five minutes: ask again"
     if state.other_standby:
-        return f"another standby, {state.other_standby}, has taken over already"
+        return other_standby_text(state.other_standby)
     if draft.observed.identity_hint or draft.observed.members:
         return "data of an earlier lakebase with this name is still here: give the standby another name"
     return ""
@@ -172,7 +185,7 @@ def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
         return state.but(cluster=by, promotion=promotion, promotion_ms=observed.now_ms)
     complete_ms = state.reach.complete_ms if state.reach else 0
     seal = f"the stream has all commits before {format_time(complete_ms)}" if complete_ms else "the stream is sealed"
-    return _sealed(draft, state.but(cluster=by, sealed=_sealed_state(job.message)), seal)
+    return _sealed(draft, state.but(cluster=by, sealed=_sealed_state(state, job.message)), seal)
 
 
 def _look_problem(declared: Standby, message: str) -> str:
@@ -180,15 +193,18 @@ def _look_problem(declared: Standby, message: str) -> str:
     # In a pod, a list without a stream fails without a word.
     if not message or message.startswith("exit status"):
         return no_stream(declared)
-    *command, cause = re.split(r"backup list: |(?<!\S)lakebase: ", message)
-    return (f"spec.standby.from: {cause}" if command else cause)[:REASON_CHARACTERS]
+    cause = engine_words(message)
+    return (cause if cause == message else f"spec.standby.from: {cause}")[:REASON_CHARACTERS]
 
 
 def _reach(message: str) -> StreamReach:
     """Raises: ValueError, for people."""
     first, *others = message.splitlines() or [""]
     if others:
-        raise ValueError("several lakebases stream to that URL: name one in spec.standby.of")
+        raise ValueError(
+            "several lakebases stream to that URL: put the source's UUID in spec.standby.of. "
+            "`lakebase backup list --from URL` shows the UUIDs, and up to when each stream has all commits"
+        )
     try:
         found = _Stream.model_validate_json(first.removeprefix('"stream":'))
     except ValidationError as error:
@@ -201,28 +217,52 @@ def _reach(message: str) -> StreamReach:
         is_ended=found.is_ended,
         sealed_by=found.sealed_by or "",
         max_loss_ms=found.max_loss_ms,
+        of=found.of,
+        missing=found.missing or 0,
+        obstacle=found.obstacle or "",
+        is_echoed=found.is_echoed,
+        is_provisional=found.is_provisional,
     )
 
 
 def _follow_seal(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
-    job = follow_job(draft, STANDBY_JOB, SealJob(declared, f"seal-{state.promotion}", state.cluster, state.is_planned))
+    seal = SealJob(
+        _of_found_source(declared, state),
+        f"seal-{state.promotion}",
+        state.cluster,
+        state.is_planned,
+        is_provisional=bool(state.reach and state.reach.of),
+        replaces=state.unstarted_standby,
+        before_missing=state.accepted_missing,
+    )
+    job = follow_job(draft, STANDBY_JOB, seal)
     if job is not None and job.state is JobState.SUCCEEDED:
-        state = state.but(sealed=_sealed_state(job.message))
+        state = state.but(sealed=_sealed_state(state, job.message))
         return _sealed(draft, state, job.message.partition("; it is sealed")[0][:REASON_CHARACTERS] or "it is sealed")
     if job is None and draft.since_ms(state.promotion_ms) < JOB_MS_MAX:
         return state
     # Not tried again: a promotion that succeeded hours later would be a surprise. The look tells whether the seal has arrived.
-    why = f"the stream could not be sealed: {job.message if job else 'the job did not end'}"[:REASON_CHARACTERS]
+    why = f"the stream could not be sealed: {engine_words(job.message) if job else 'the job did not end'}"[
+        :REASON_CHARACTERS
+    ]
     draft.note(refusal=Refusal(request=state.promotion, problem=why))
     draft.event(REFUSED, f"promote: {why}", warning=True)
     return state.but(promotion="", is_look_due=True)
 
 
-def _sealed_state(message: str) -> SealedState | None:
+def _of_found_source(declared: Standby, state: StandbyStatus) -> Standby:
+    """Names the lakebase whose stream the look has found. The URL may also have the backups of others, without a stream."""
+    return declared.model_copy(update={"of": declared.of or (state.reach.of if state.reach else "")})
+
+
+def _sealed_state(state: StandbyStatus, message: str) -> SealedState | None:
     """The backup and the object that a seal names in words, or a look in JSON."""
     backup = re.search(r'(?:continues backup |"backup":)(\d+)', message)
     last = re.search(r'(?:with object |"object":)(\d+)', message)
-    return SealedState(backup=int(backup[1]), last_object=int(last[1])) if backup and last else None
+    if backup is None or last is None:
+        return None
+    of = state.reach.of if state.reach else ""
+    return SealedState(backup=int(backup[1]), last_object=int(last[1]), of=of, missing=state.accepted_missing)
 
 
 def _sealed(draft: Draft, state: StandbyStatus, seal: str) -> StandbyStatus:
@@ -252,7 +292,8 @@ def _follow_verification(draft: Draft, declared: Standby, state: StandbyStatus) 
     # A promotion needs the processors and the quota.
     is_due = overdue_ms >= 0 and state.reach is not None and not state.promotion and not state.seal
     key = f"verify-{state.verification_ms}-{draft.observed.generation}-{overdue_ms // _VERIFICATION_MS_MAX}"
-    job = follow_job(draft, VERIFICATION_JOB, StandbyVerificationJob(declared, key) if is_due else None)
+    step = StandbyVerificationJob(_of_found_source(declared, state), key)
+    job = follow_job(draft, VERIFICATION_JOB, step if is_due else None)
     if job is None:
         return follow_logins(draft, state)
     if job.state is JobState.SUCCEEDED:
