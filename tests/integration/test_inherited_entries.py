@@ -5,18 +5,17 @@
 
 import asyncio
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 
 import pytest
 
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Inheritance
 from lakebase_operator.api.status import Identity
-from lakebase_operator.plan.roles_model import Entry, Tenant, TenantLogins, label
+from lakebase_operator.plan.roles_model import DeclareRoles, Entry, Tenant, TenantLogins, label
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.postgres.declare.declared_entries import declare_entries
 from lakebase_operator.postgres.declare.ledger import begin_ledger
 from lakebase_operator.postgres.declare.tenant_databases import keep_unclaimed_logins
-from lakebase_testing.entries import IDENTITY, declaring
+from lakebase_testing.entries import IDENTITY
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
 
@@ -33,17 +32,21 @@ class Data:
 
     def __init__(self, server: StockServer) -> None:
         self.server = server
+        self.serials: dict[Identity, int] = {}
+        """What the status of each state knows of the ledger."""
 
     def apply(
         self, *entries: Entry, state: Identity = IDENTITY, mark: Inheritance | None = None, keeps: str = ""
     ) -> Mapping[str, str]:
         """Applies the entries, and returns their problems. keeps: the role whose Secret may be outdated."""
         inherited = {label(it): mark for it in entries if mark}
-        step = replace(declaring(*entries), identity=state, inherited=inherited, keeps_passwords=frozenset({keeps}))
+        step = DeclareRoles("demo-0", state, entries, {}, frozenset({keeps}), inherited, (), self.serials.get(state, 0))
         passwords = {label(it): "of a tenant" for it in entries}
-        return asyncio.run(
+        reply = asyncio.run(
             declare_entries(self.server.dsn(), step, RolePasswords(self.server.directory).read, passwords)
-        ).problems
+        )
+        self.serials[state] = reply.ledger_serial
+        return reply.problems
 
     def sql(self, *statements: str, database: str = "postgres") -> list[tuple[object, ...]]:
         """Runs statements as the superuser, and returns the rows of the last."""
@@ -126,6 +129,23 @@ def test_a_promotion_applies_no_stale_entry_nor_the_sources_when_the_manifest_ca
     data.sql("DROP DATABASE books")
     assert data.apply(role("clerk", login=True, comment="new"), current[1], state=PROMOTED) == {}
     assert data.sql("SELECT rolcanlogin, rolcreatedb FROM pg_roles WHERE rolname = 'clerk'") == [(True, False)]
+
+
+def test_a_drop_is_repeated_if_it_is_declared_again_but_not_by_a_status_that_has_missed_it(data: Data) -> None:
+    """A namespace is restored from a backup with its status, and then gets the current manifest."""
+    entry, query = database("twice", ensure="absent"), "SELECT 1 FROM pg_database WHERE datname = 'twice'"
+    assert data.apply(role("anchor")) == {}
+    outdated = dict(data.serials)
+    for _ in range(2):
+        data.sql("CREATE DATABASE twice")
+        assert (data.apply(entry), data.sql(query)) == ({}, [])
+    data.sql("CREATE DATABASE twice")
+
+    data.serials = outdated
+    assert data.apply(role("anchor", login=True)) == {}
+
+    assert "it is not dropped" in data.apply(entry)["database twice"]
+    assert data.sql(query) == [(1,)]
 
 
 def test_a_promotion_gives_no_password_to_a_role_that_has_lost_it(data: Data) -> None:

@@ -36,7 +36,9 @@ class Scene:
     def apply(self, *entries: Entry) -> Mapping[str, str]:
         """Applies the entries, and returns their problems."""
         return asyncio.run(
-            declare_entries(self.server.dsn(), declaring(*entries), RolePasswords(self.files.parent).read)
+            declare_entries(
+                self.server.dsn(), declaring(self.server.dsn(), *entries), RolePasswords(self.files.parent).read
+            )
         ).problems
 
     def sql(self, statements: str, database: str = "postgres") -> Rows:

@@ -48,7 +48,7 @@ def test_outdated_logins_are_found_and_replace_no_password(server: StockServer, 
     with session(server.dsn(), "postgres") as connection:
         connection.execute("CREATE ROLE app PASSWORD 'secret'; CREATE ROLE lakebase_operator")
         entries = (*SPEC.roles, AuthorityNote(Ensure.PRESENT, "ab12"))
-        assert not asyncio.run(declare_entries(server.dsn(), declaring(*entries), files.read)).problems
+        assert not asyncio.run(declare_entries(server.dsn(), declaring(server.dsn(), *entries), files.read)).problems
         connection.execute(("SET ROLE app -- the end" + logins_statement(SPEC, str(report))).encode())
         assert compare({"app": "secret"}, "ab12") == LoginsReply()
 
@@ -57,7 +57,7 @@ def test_outdated_logins_are_found_and_replace_no_password(server: StockServer, 
         (tmp_path / "roles" / "clerk").unlink()
         assert compare({}, "cd34") == LoginsReply(("app", "clerk"), (ODD,), has_other_authority=True)
 
-        step = replace(declaring(*SPEC.roles), keeps_passwords=frozenset({ODD}))
+        step = replace(declaring(server.dsn(), *SPEC.roles), keeps_passwords=frozenset({ODD}))
         problems = asyncio.run(declare_entries(server.dsn(), step, files.read)).problems
         assert (list(problems), has_other_password(connection, ODD, present)) == ([f"role {ODD}"], False)
 

@@ -39,7 +39,7 @@ def apply(server: StockServer, *entries: Entry) -> Mapping[str, str]:
     """Applies the entries, and returns their problems. A tenant's password is its namespace."""
     passwords = {label(it): it.namespace for it in entries if isinstance(it, Tenant)}
     return asyncio.run(
-        declare_entries(server.dsn(), declaring(*entries), RolePasswords(server.data).read, passwords)
+        declare_entries(server.dsn(), declaring(server.dsn(), *entries), RolePasswords(server.data).read, passwords)
     ).problems
 
 
@@ -183,6 +183,8 @@ def test_a_verifier_is_refused_as_a_password(server: StockServer) -> None:
     who, key = tenant("i", "hashed"), "A" * 43 + "="
     passwords = {label(who): f"SCRAM-SHA-256$4096:AAAA${key}:{key}"}
 
-    reply = asyncio.run(declare_entries(server.dsn(), declaring(who), RolePasswords(server.data).read, passwords))
+    reply = asyncio.run(
+        declare_entries(server.dsn(), declaring(server.dsn(), who), RolePasswords(server.data).read, passwords)
+    )
 
     assert "write the password itself" in reply.problems[label(who)]

@@ -963,6 +963,10 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
                 description: Only with `spec.roles`, `spec.databases`, `spec.pooler` or a `Database`.
+              ledgerSerial:
+                description: The version of the database's own record of entries that `entries` goes with.
+                type: integer
+                format: int64
               observedGeneration:
                 type: integer
                 format: int64
@@ -2503,6 +2507,10 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                         type: array
                         description: Only with `spec.roles`, `spec.databases`, `spec.pooler` or a `Database`.
+                      ledgerSerial:
+                        description: The version of the database's own record of entries that `entries` goes with.
+                        type: integer
+                        format: int64
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   upgrade:

@@ -58,12 +58,15 @@ def test_a_drop_is_not_repeated_because_its_entry_is_tidied(was_absent: bool) ->
     first = cluster(databases=[{"name": "shop", "owner": "app", "ensure": "absent" if was_absent else "present"}])
     observed = look(ready())
     [step] = [it for it in plan(first, observed).steps if isinstance(it, DeclareRoles)]
-    done = plan(first, replace(observed, outcomes=(Applied(step, Outcome(Result.DONE, answer=RolesReply({}))),)))
+    done = plan(first, replace(observed, outcomes=(Applied(step, Outcome(Result.DONE, answer=RolesReply({}, 7))),)))
 
     tidied = cluster(databases=[{"name": "shop", "ensure": "absent"}])
-    steps = plan(tidied, with_status(observed, entries=done.status.entries)).steps
+    steps = plan(
+        tidied, with_status(observed, entries=done.status.entries, ledger_serial=done.status.ledger_serial)
+    ).steps
 
     [again] = [it for it in steps if isinstance(it, DeclareRoles)]
+    assert again.ledger_serial == 7
     assert again.inherited == ({"database shop": Inheritance.DONE} if was_absent else {})
 
 
@@ -74,5 +77,5 @@ def test_a_stored_ledger_still_knows_its_entries() -> None:
     shop = DeclaredDatabase.model_validate({"name": "shop", "owner": "app", "extensions": extensions})
 
     for entry in (DeclaredRole(name="intern", login=True), shop):
-        assert ledger.treatment(entry, Inheritance.RECENT, "a lakebase", "a state") is Treatment.NOTHING
+        assert ledger.treatment(entry, Inheritance.RECENT, "a state") is Treatment.NOTHING
     assert ledger.without_old_drops(shop).extensions == ()

@@ -433,6 +433,8 @@ class Grants(OperatorModel):
     """The last five failovers and switchovers, newest first."""
     entries: tuple[EntryRecord, ...] | None = None
     """Only with `spec.roles`, `spec.databases`, `spec.pooler` or a `Database`."""
+    ledger_serial: int = Field(default=0, exclude_if=lambda value: not value)
+    """The version of the database's own record of entries that `entries` goes with."""
 
     def grants(self) -> dict[str, object]:
         """The fields of this class by name, without those that a status adds."""

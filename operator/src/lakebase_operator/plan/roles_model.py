@@ -99,6 +99,8 @@ class DeclareRoles:
     """By `label`: the entries that are older than this state, and so are applied at most in part."""
     in_force: tuple[Entry, ...] = ()
     """Entries that were carried out earlier. An earlier release has not noted that in the database."""
+    ledger_serial: int = 0
+    """From the last reply that the status knows. If the database has another, the status is not its own, or is outdated."""
 
 
 @dataclass(frozen=True)
@@ -116,6 +118,7 @@ class RolesReply:
 
     problems: Mapping[str, str]
     """By `label`: why an entry is not in force, or only in part."""
+    ledger_serial: int = 0
 
 
 def label(entry: Entry) -> str:

@@ -78,7 +78,8 @@ def keep_roles(draft: Draft, _log: Log) -> None:
         keeping = frozenset(it.name for it in entries if _keeps_password(draft, it, records.get(label(it))))
         inherited = {label(it): mark for it in entries if (mark := _inheritance(draft, it, records.get(label(it))))}
         in_force = tuple(it for it in _entries(draft) if _is_in_force(draft, it, records.get(label(it))))
-        draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions, keeping, inherited, in_force))
+        serial = draft.status.ledger_serial
+        draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions, keeping, inherited, in_force, serial))
         # If the outcome is lost and the manifest is changed back, the old record must not pass for what PostgreSQL has.
         for entry in entries:
             if (name := label(entry)) in pending:
@@ -274,6 +275,7 @@ def _note_outcomes(draft: Draft) -> None:
         if not isinstance(reply := outcome.answer, RolesReply):
             draft.wait(f"roles and databases: {outcome.message[:MESSAGE_CHARACTERS]}")
             continue
+        draft.note(ledger_serial=reply.ledger_serial)
         for entry in step.entries:
             name = label(entry)
             before = records.pop(name, EntryRecord(entry=name))

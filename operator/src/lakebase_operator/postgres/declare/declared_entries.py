@@ -67,17 +67,19 @@ async def declare_entries(
             unread[label(entry)] = str(error)
     declare = partial(_declare, make_conninfo(where, target_session_attrs="primary"), step, passwords, of_tenants or {})
     try:
-        return RolesReply(await asyncio.get_running_loop().run_in_executor(_THREADS, declare) | unread)
+        reply = await asyncio.get_running_loop().run_in_executor(_THREADS, declare)
     except psycopg.Error as error:
         raise DeclarationFailed(declared_roles.error_text(error)) from error
+    return RolesReply({**reply.problems, **unread}, reply.ledger_serial)
 
 
 def _declare(
     where: str, step: DeclareRoles, passwords: Mapping[str, str | None], of_tenants: Mapping[str, str]
-) -> dict[str, str]:
-    """Returns the problems by `label`. Raises: DeclarationFailed, psycopg.Error."""
+) -> RolesReply:
+    """Blocks. Raises: DeclarationFailed, psycopg.Error."""
     with _connect(where) as connection:
         ledger = read_ledger(connection, step.identity.branch)
+        ledger.follow_status(step.ledger_serial, step.in_force)
         treatments = {label(entry): _treatment(connection, ledger, step, entry) for entry in step.entries}
         kept = dict(_kept_passwords(connection, step, passwords))
     passwords = {role: password for role, password in passwords.items() if role not in kept}
@@ -92,14 +94,15 @@ def _declare(
     with _connect(where) as connection:
         write_ledger(connection, ledger)
     problems = {name: declared_roles.error_text(error) for name, error in errors.items()}
-    return problems | {label(DeclaredRole.model_construct(name=role)): text for role, text in kept.items()}
+    problems |= {label(DeclaredRole.model_construct(name=role)): text for role, text in kept.items()}
+    return RolesReply(problems, ledger.serial)
 
 
 def _treatment(connection: Connection, ledger: Ledger, step: DeclareRoles, entry: Entry) -> Treatment:
     """Like that of the ledger, but a role is applied either wholly or not at all."""
     if isinstance(entry, RotatedRole):
         return Treatment.ALL
-    treatment = ledger.treatment(entry, step.inherited.get(label(entry)), step.identity.cluster, step.identity.branch)
+    treatment = ledger.treatment(entry, step.inherited.get(label(entry)), step.identity.branch)
     if not isinstance(entry, DeclaredRole) or treatment not in (Treatment.ADD, Treatment.NO_DROPS):
         return treatment
     # A role that can be dropped has no data, and a restore must not give a login back.
@@ -138,18 +141,14 @@ def _apply(where: str, changes: Iterator[tuple[Entry, _Change]]) -> dict[str, ps
 def _note_outcomes(
     ledger: Ledger, step: DeclareRoles, treatments: Mapping[str, Treatment], errors: Mapping[str, psycopg.Error]
 ) -> None:
-    cluster = step.identity.cluster
-    for entry in step.in_force:
-        if label(entry) not in ledger.notes:
-            ledger.note_done(entry, cluster)
     for entry in (it for it in step.entries if form_of(it) and not isinstance(it, RotatedRole)):
         error = errors.get(label(entry))
         if isinstance(error, Withheld) or (
             treatments[label(entry)] is Treatment.COMPARE and not isinstance(entry, Tenant)
         ):
-            ledger.note_compared(entry, cluster, is_same=error is None)
+            ledger.note_compared(entry, is_same=error is None)
         elif error is None:
-            ledger.note_done(entry, cluster)
+            ledger.note_done(entry)
 
 
 def _changes(

@@ -5,6 +5,7 @@ is JSON in a setting of `template0`, which only a superuser can change, and no d
 """
 
 import logging
+from collections.abc import Iterable
 from enum import Enum, auto
 
 import psycopg
@@ -42,8 +43,8 @@ class Treatment(Enum):
 class _Note(BaseModel, defer_build=True):
     form: str = ""
     """`form_of` the entry that was carried out last."""
-    cluster: str = ""
-    """The UUID of the lakebase whose manifest had that entry."""
+    is_foreign: bool = False
+    """The present status may never have seen that entry. If it turns up, the manifest only catches up with the data."""
     dropped: tuple[str, ...] = ()
     """Its schemas and extensions with `ensure: absent`."""
     withheld: str = ""
@@ -54,18 +55,27 @@ class Ledger(BaseModel, defer_build=True):
     """A note for each entry, by `label`."""
 
     notes: dict[str, _Note] = {}
+    serial: int = 0
+    """Counts the changes."""
     begun_in: str = ""
     """The UUID of the state that has started the ledger of older data, and may not have noted all its entries yet."""
 
-    def treatment(self, entry: Entry, inherited: Inheritance | None, cluster: str, branch: str) -> Treatment:
-        """Decides what to do with an entry in the state `branch` of the lakebase `cluster`."""
+    def follow_status(self, serial: int, in_force: Iterable[Entry]) -> None:
+        """Takes in what the status knows: the serial of its last reply, and the entries that it has carried out."""
+        if serial != self.serial:
+            self.notes = {name: note.model_copy(update={"is_foreign": True}) for name, note in self.notes.items()}
+        for entry in in_force:
+            if self.notes.get(label(entry), _Note(form=form_of(entry))).form == form_of(entry):
+                self.note_done(entry)
+
+    def treatment(self, entry: Entry, inherited: Inheritance | None, branch: str) -> Treatment:
+        """Decides what to do with an entry in the state `branch`."""
         form, note = form_of(entry), self.notes.get(label(entry), _Note())
         if not form:
             return Treatment.ALL
         if inherited is Inheritance.DONE or (inherited is not None and form == note.form):
             return Treatment.NOTHING
-        # The second case is a promoted standby whose manifest catches up with that of its source.
-        if form == note.withheld or (form == note.form and note.cluster != cluster) or inherited is Inheritance.KEPT:
+        if form == note.withheld or (form == note.form and note.is_foreign) or inherited is Inheritance.KEPT:
             return Treatment.COMPARE
         if inherited is None:
             return Treatment.ALL
@@ -81,15 +91,15 @@ class Ledger(BaseModel, defer_build=True):
         }
         return entry.model_copy(update=kept)
 
-    def note_done(self, entry: Entry, cluster: str) -> None:
+    def note_done(self, entry: Entry) -> None:
         """Notes that the entry was carried out."""
-        self._put(entry, _Note(form=form_of(entry), cluster=cluster, dropped=_drops(entry)))
+        self._put(entry, _Note(form=form_of(entry), dropped=_drops(entry)))
 
-    def note_compared(self, entry: Entry, cluster: str, *, is_same: bool) -> None:
+    def note_compared(self, entry: Entry, *, is_same: bool) -> None:
         """Notes that the entry was not applied. The form that was carried out stays known, since it may be declared again."""
         note = self.notes.get(label(entry), _Note())
         if is_same and note.form in ("", form_of(entry)):
-            self.note_done(entry, cluster)
+            self.note_done(entry)
         else:
             self._put(entry, note.model_copy(update={"withheld": form_of(entry)}))
 
@@ -110,14 +120,16 @@ def read_ledger(connection: Connection, branch: str) -> Ledger:
 
 
 def write_ledger(connection: Connection, ledger: Ledger) -> None:
-    """Replaces the ledger."""
-    write_setting(connection, _SETTING, ledger.model_dump_json(exclude_defaults=True))
+    """Replaces the ledger, and raises its serial, if it has changed."""
+    if ledger.model_dump_json(exclude_defaults=True) != read_setting(connection, _SETTING):
+        ledger.serial += 1
+        write_setting(connection, _SETTING, ledger.model_dump_json(exclude_defaults=True))
 
 
 def begin_ledger(connection: Connection) -> None:
     """Gives new data an empty ledger, which says that no entry has been carried out yet."""
     if not read_setting(connection, _SETTING):
-        write_ledger(connection, Ledger())
+        write_setting(connection, _SETTING, "{}")
 
 
 def read_setting(connection: Connection, name: str) -> str:
