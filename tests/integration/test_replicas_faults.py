@@ -1,5 +1,6 @@
 """Replicas that cannot continue: their status, the reaction of their agents, and a prompt end on request."""
 
+import signal
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -10,7 +11,7 @@ from lakebase_testing import procfs
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import value
-from lakebase_testing.replicas import followed, write_segments
+from lakebase_testing.replicas import followed, has_the_catalogs, write_segments
 from lakebase_testing.shared_cluster import SharedCluster
 from lakebase_testing.waiting import hold, wait_for
 
@@ -33,6 +34,12 @@ def _stop_seconds(compute: Writer) -> float:
     began = time.monotonic()
     compute.stop_cleanly()
     return time.monotonic() - began
+
+
+def _freeze_replay(replica: Writer) -> None:
+    """Stops the startup process, which no statement can undo."""
+    (startup,) = (pid for pid in replica.postgres_pids() if "startup" in procfs.command_line(pid))
+    procfs.send_signal(startup, signal.SIGSTOP)
 
 
 def test_a_replica_ends_soon_although_its_replay_waits_for_a_page(shared: SharedCluster) -> None:
@@ -247,6 +254,55 @@ def test_a_writer_has_room_for_all_prepared_transactions() -> None:
             assert value(connection, "select count(*) from t1") == 0
 
 
+@pytest.mark.promise("A replica whose replay is stuck does not hold up a failover")
+def test_a_promotion_frees_a_stuck_replay_or_gives_it_up_early(shared: SharedCluster) -> None:
+    """Regression: with less than 16 MiB left, the agent waited 5 s and then made a cold start, which was slower than having no
+    replica. The first replica is paused, and then meets a conflict with a backend that waits to send and so ignores a
+    cancellation. A frozen page server rules a cold start out, however slow the machine is. The second replica cannot be freed.
+    """
+    with shared.turn() as cluster:
+        cluster.expect_log("WARN")
+        primary = shared.primary()
+        with primary.connect() as connection:
+            connection.execute("create table t as select generate_series(1, 1000) i")
+            # The primary then has the catalog pages for this statement.
+            connection.execute("begin; lock table t; commit")
+        freed, frozen = shared.start_replica(), shared.start_replica()
+        followed(primary, freed, frozen)
+        with freed.connect() as bystander, freed.connect() as deaf, primary.connect() as connection:
+            deaf.pgconn.send_query(b"select repeat('x', 1000000) from t")
+            event = f"select wait_event from pg_stat_get_activity({deaf.info.backend_pid})"
+            wait_for("the backend to wait for its client", lambda: value(bystander, event) == "ClientWrite")
+            bystander.execute("select pg_wal_replay_pause()")
+            wait_for("the pause", lambda: value(bystander, "select pg_get_wal_replay_pause_state()") == "paused")
+            wait_for("what sessions need", lambda: has_the_catalogs(freed))
+            cluster.page_servers[0].process.freeze()
+            connection.execute("begin; lock table t; commit")
+            primary.process.kill()
+
+            cluster.promote(freed)
+            freed.wait_role("primary")
+            cluster.page_servers[0].process.thaw()
+
+            assert freed.status()["recovery"] == "promotion"
+            ended = f"session {deaf.info.backend_pid} is ended"
+            wait_for("the log to name the session", lambda: ended in freed.process.log_text())
+            deaf.close()
+            followed(freed, frozen)
+            _freeze_replay(frozen)
+            bystander.execute("insert into t values (0)")
+        cluster.wait_ingested(cluster.wait_caught_up())
+        freed.process.kill()
+
+        cluster.promote(frozen)
+        frozen.wait_role("primary")
+
+        # After the longest wait, the log has another reason.
+        assert "are not replayed yet, and a cold start is quicker" in frozen.process.log_text()
+        with frozen.connect() as connection:
+            assert value(connection, "select count(*) from t") == 1001
+
+
 @pytest.mark.promise("A replica with much to replay becomes the primary by a cold start")
 def test_a_promotion_ends_the_pause_of_ingest() -> None:
     """Regression: during a bulk load a failover took 8 s. The replica was far behind, and a cold start had to wait for page
@@ -262,8 +318,7 @@ def test_a_promotion_ends_the_pause_of_ingest() -> None:
             write_segments(connection, 1)
             replica = cluster.start_replica()
             followed(primary, replica)
-            with replica.connect() as reader:
-                reader.execute("select pg_wal_replay_pause()")
+            _freeze_replay(replica)
 
             def is_paused_after_a_layer() -> bool:
                 connection.execute("insert into segments values (null)")

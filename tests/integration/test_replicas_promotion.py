@@ -18,7 +18,7 @@ from lakebase_testing.environment import IS_SOAK, scratch
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import number, promoted_backup, value
 from lakebase_testing.process import thaw_all
-from lakebase_testing.replicas import followed, write_segments
+from lakebase_testing.replicas import followed, has_the_catalogs, write_segments
 from lakebase_testing.shared_cluster import SharedCluster, amcheck_public
 from lakebase_testing.waiting import hold, wait_for
 
@@ -36,8 +36,6 @@ _PARAMETERS = {
 }
 # Commits under load before and after each change of the primary.
 _COMMITS = 200 if IS_SOAK else 20
-# Files with lower numbers belong to catalogs (`FirstNormalObjectId`, transam.h).
-_FIRST_NORMAL_OID = 16384
 
 
 @pytest.fixture(scope="module")
@@ -183,11 +181,9 @@ def test_a_demotion_ends_the_primary_and_its_lease_at_once(shared: SharedCluster
 
 
 @pytest.mark.promise("A long query on a replica does not hold up its promotion")
-@pytest.mark.parametrize("in_the_way", [pytest.param("snapshot", marks=pytest.mark.soak), "lock", "pause"])
+@pytest.mark.parametrize("in_the_way", [pytest.param("snapshot", marks=pytest.mark.soak), "lock"])
 def test_a_query_on_the_replica_does_not_hold_up_its_promotion(shared: SharedCluster, in_the_way: str) -> None:
-    """The query conflicts with a record that is already being replayed, and PostgreSQL is configured to wait 5 minutes for it. Or
-    a session has paused the replay, which only a promotion ends.
-    """
+    """The query conflicts with a record that is already being replayed, and PostgreSQL is configured to wait 5 minutes for it."""
     with shared.turn() as cluster:
         cluster.expect_log("WARN")
         primary = shared.primary()
@@ -201,11 +197,8 @@ def test_a_query_on_the_replica_does_not_hold_up_its_promotion(shared: SharedClu
             if in_the_way == "snapshot":
                 connection.execute("delete from t where i > 10")
                 connection.execute("vacuum t")
-            elif in_the_way == "lock":
-                connection.execute("alter table t add j int")
             else:
-                reader.execute("select pg_wal_replay_pause()")
-                wait_for("the pause", lambda: value(reader, "select pg_get_wal_replay_pause_state()") == "paused")
+                connection.execute("alter table t add j int")
             connection.execute("insert into t values (0)")
             lsn = str(value(connection, "select pg_current_wal_flush_lsn()"))
             with replica.connect() as other:
@@ -645,7 +638,7 @@ def test_a_promoted_replica_serves_its_first_session_although_all_page_servers_a
             connection.execute("checkpoint")
             connection.execute("insert into acknowledged values (-1, '')")
         followed(primary, replica)
-        wait_for("what sessions need", lambda: _has_the_catalogs(replica))
+        wait_for("what sessions need", lambda: has_the_catalogs(replica))
         for page_server in cluster.page_servers:
             page_server.process.freeze()
         primary.process.kill()
@@ -656,13 +649,3 @@ def test_a_promoted_replica_serves_its_first_session_although_all_page_servers_a
             connection.execute("insert into acknowledged values (-2, '')")
         for page_server in cluster.page_servers:
             page_server.process.thaw()
-
-
-def _has_the_catalogs(replica: Writer) -> bool:
-    """Whether the shared catalogs and those of the database `postgres` are on the replica's disk. An absent block is a hole."""
-    for path in (*replica.pgdata.glob("global/*"), *replica.pgdata.glob("base/5/*")):
-        if path.name.isdecimal() and int(path.name) < _FIRST_NORMAL_OID and (size := path.stat().st_size):
-            with path.open("rb") as file:
-                if os.lseek(file.fileno(), 0, os.SEEK_HOLE) < size:
-                    return False
-    return True

@@ -15,6 +15,7 @@ mod launch;
 mod members;
 mod progress;
 mod promotion;
+mod replay_obstacles;
 mod replay_rate;
 mod replica;
 mod run;

@@ -19,7 +19,10 @@ use consensus::Grant;
 use pgtypes::Lsn;
 use wire::page::ReaderRole;
 
-use super::{Agent, AttemptError, Event, Outcome, replay_rate::ReplayRate, replica::Replica, run::Launched};
+use super::{
+    Agent, AttemptError, Event, Outcome, replay_obstacles::ReplayObstacles, replay_rate::ReplayRate, replica::Replica,
+    run::Launched,
+};
 use crate::status::State;
 
 /// How often the agent checks how far replay has come.
@@ -27,6 +30,8 @@ const REPLAY_INTERVAL: Duration = Duration::from_millis(1);
 /// How often PostgreSQL's processes are signalled again: the startup process may have gone to sleep just when the last signal
 /// arrived.
 const SIGNAL_INTERVAL: Duration = Duration::from_secs(1);
+/// While replay stands still although it has WAL, the agent signals PostgreSQL and removes obstacles at this interval.
+const OBSTACLES_INTERVAL: Duration = Duration::from_millis(100);
 /// How long no WAL may arrive while the replica lacks the end of the log.
 const RECEPTION_LIMIT: Duration = Duration::from_secs(1);
 /// How many WAL receivers are ended one after the other before the replica is given up. Then the missing WAL was removed while
@@ -38,9 +43,8 @@ const RECEIVERS_MAX: u32 = 5;
 const FILES_WAIT_LIMIT: Duration = Duration::from_millis(200);
 /// How long replay of the remaining WAL may take before the agent logs a warning.
 const REPLAY_NOTICE: Duration = Duration::from_secs(5);
-/// How long replay may stand still although the replica has the whole log. An operator has paused it, or PostgreSQL itself,
-/// because the primary had higher limits (such as `max_connections`). Only a promotion would end the pause. A cold start from the
-/// page service begins at the end of the log instead.
+/// How long replay may stand still although the replica has the whole log, while a cold start would have to wait for page
+/// servers. Once they have the whole log, `replay_rate.rs` gives the replica up sooner.
 const REPLAY_LIMIT: Duration = Duration::from_secs(5);
 
 /// Why a promotion was not finished.
@@ -151,6 +155,7 @@ impl Agent {
         let mut last_replay_step = (Lsn::INVALID, Instant::now());
         let mut page_service = None;
         let mut is_ingest_hurried = false;
+        let mut obstacles = ReplayObstacles::new(self.superuser());
         loop {
             if signalled.elapsed() > SIGNAL_INTERVAL {
                 signalled = Instant::now();
@@ -176,11 +181,6 @@ impl Agent {
                     is_ingest_hurried = true;
                     self.send_to_pages(PagesCommand::HurryIngest { at: x })?;
                 }
-                if replay.is_slower_than_cold_start(Instant::now(), replayed, x, ingested) {
-                    let left_mib = x.bytes_since(replayed) >> 20;
-                    let reason = format!("{left_mib} MiB of the log are not replayed yet, and a cold start is quicker");
-                    return Ok(Err(Aborted::Over(Outcome::Retry(reason))));
-                }
                 let written = replica.area.written();
                 if written.written_lsn != received.0.written_lsn {
                     receivers_ended = 0;
@@ -194,7 +194,19 @@ impl Agent {
                 if replayed != last_replay_step.0 || written.written_lsn < x.0 && !is_held {
                     last_replay_step = (replayed, Instant::now());
                 }
-                if last_replay_step.1.elapsed() > REPLAY_LIMIT {
+                let standstill = last_replay_step.1.elapsed();
+                if standstill.min(signalled.elapsed()) > OBSTACLES_INTERVAL {
+                    signalled = Instant::now();
+                    replica.postgres.reload();
+                    obstacles.remove(replayed);
+                }
+                let despite_help = standstill.min(obstacles.since_tried());
+                if replay.is_slower_than_cold_start(Instant::now(), replayed, x, ingested, despite_help) {
+                    let left = x.bytes_since(replayed);
+                    let reason = format!("{left} bytes of the log are not replayed yet, and a cold start is quicker");
+                    return Ok(Err(Aborted::Over(Outcome::Retry(reason))));
+                }
+                if standstill > REPLAY_LIMIT {
                     let reason =
                         format!("the log ends at {x}, and the replay stands still at {replayed} although it has WAL");
                     return Ok(Err(Aborted::Over(Outcome::Retry(reason))));
