@@ -1213,14 +1213,31 @@ spec:
                             description: Those that need a restart.
                             type: object
                           computeResources:
-                            description: '`resources` and `autoscale`. They count only while parameters wait, which may not fit into
-                              less memory.'
+                            description: '`resources` and `autoscale`. They count while parameters wait, which may not fit into less
+                              memory, and for the settings of a compute that could not be resized in place.'
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           overlay:
                             type: object
                             description: Absent if it is too large for the status; it then does not wait.
                             x-kubernetes-preserve-unknown-fields: true
+                          others:
+                            additionalProperties:
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            description: The other fields whose change restarts members, by section. A section that is absent does not
+                              wait.
+                            type: object
+                          libraries:
+                            additionalProperties:
+                              type: string
+                            type: object
+                            description: The libraries that declared extensions add; pg_cron's with its database. Absent if an older
+                              operator wrote the status.
+                          hasTls:
+                            type: boolean
+                            description: Whether hostnames or client certificates turn TLS on. Absent if an older operator wrote the
+                              status.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                     type: object
@@ -1264,6 +1281,45 @@ spec:
                         type: string
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              startedWith:
+                description: 'Without `spec.maintenance`: the values whose change restarts members. A window that arrives with a change
+                  holds these.'
+                properties:
+                  postgresImage:
+                    type: string
+                  poolerImage:
+                    type: string
+                  parameters:
+                    additionalProperties:
+                      type: string
+                    description: Those that need a restart.
+                    type: object
+                  computeResources:
+                    description: '`resources` and `autoscale`. They count while parameters wait, which may not fit into less memory,
+                      and for the settings of a compute that could not be resized in place.'
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  overlay:
+                    type: object
+                    description: Absent if it is too large for the status; it then does not wait.
+                    x-kubernetes-preserve-unknown-fields: true
+                  others:
+                    additionalProperties:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    description: The other fields whose change restarts members, by section. A section that is absent does not wait.
+                    type: object
+                  libraries:
+                    additionalProperties:
+                      type: string
+                    type: object
+                    description: The libraries that declared extensions add; pg_cron's with its database. Absent if an older operator
+                      wrote the status.
+                  hasTls:
+                    type: boolean
+                    description: Whether hostnames or client certificates turn TLS on. Absent if an older operator wrote the status.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               volumes:

@@ -128,11 +128,12 @@ def test_page_servers_split_and_merge_while_clients_write(lakebase: LocalLakebas
 
 @pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
 def test_restarts_wait_for_the_window_unless_they_are_asked_for_now(lakebase: LocalLakebase) -> None:
-    """The window opens in twelve hours. `up` does not wait for it."""
-    before = lakebase.declare(maintenance={"window": f"0 {(time.gmtime().tm_hour + 12) % 24} * * *"})
+    """The window opens in twelve hours. `up` does not wait for it. Regression: a change that came with it did not wait."""
+    before, window = lakebase.settled(), {"window": f"0 {(time.gmtime().tm_hour + 12) % 24} * * *"}
     members = {it.name: lakebase.process(it.name) for it in (*before.computes, *before.safekeepers)}
 
-    lakebase.declare(postgres={"parameters": {"max_connections": "123"}})
+    lakebase.change(maintenance=window, postgres={"parameters": {"max_connections": "123"}})
+    assert "max_connections waits for the maintenance window" in lakebase.up().stdout
     assert "max_connections waits for the maintenance window" in " ".join(lakebase.command("status").stdout.split())
     assert "--now" in lakebase.command("restart").stdout
     assert {name: lakebase.process(name) for name in members} == members

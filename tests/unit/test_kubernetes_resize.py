@@ -8,7 +8,7 @@ import pytest
 
 from lakebase_operator import naming
 from lakebase_operator.plan.model import ObservedMember, ResizeMember, ResizeState, Result
-from lakebase_operator.platform.kubernetes.watch_cache import annotations
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.operator_scene import LONG_AGO, SHOP, certified, scene
@@ -188,6 +188,24 @@ def test_larger_buffers_wait_until_the_node_has_applied_the_size(store: ApiInMem
     apply_on_node(store)
 
     assert asyncio.run(ensure())
+
+
+def test_pod_that_waits_for_the_window_gets_its_files(store: ApiInMemory) -> None:
+    """Otherwise it would admit a client that has been shut out, for days."""
+    rule, before = "host all leaver all reject", dict(metadata(store.objects[POD]))
+
+    async def ensure() -> None:
+        async with scene(store, compute={"resources": ROOMY}) as found:
+            await found.observed()
+            step = found.making(NAME)
+            revision = annotations(store.objects[POD])[naming.ANNOTATION_REVISION]
+            manifest = replace(step.manifest, revision=revision, files={**step.manifest.files, "pg_hba.conf": rule})
+            assert await found.carry_out(replace(step, manifest=manifest, keeps_pod=True)) is Result.DONE
+
+    asyncio.run(ensure())
+
+    assert rule in str(store.objects[f"{SHOP}/configmaps/{NAME}"]["data"])
+    assert (metadata(store.objects[POD])["uid"], specified(store)["limits"]["memory"]) == (before["uid"], "1Gi")
 
 
 def test_pod_that_comes_back_with_its_earlier_memory_gets_no_buffers_for_the_declared(store: ApiInMemory) -> None:

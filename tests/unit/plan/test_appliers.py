@@ -16,9 +16,9 @@ PLATFORM = Path(lakebase_operator.platform.__file__).parent
 BRANCHES = {
     "kubernetes/apply.py": 26,
     "kubernetes/apply_endpoints.py": 6,
-    "kubernetes/apply_members.py": 46,
+    "kubernetes/apply_members.py": 47,
     "kubernetes/apply_objects.py": 28,
-    "local/apply.py": 29,
+    "local/apply.py": 30,
 }
 """Before raising a number, check the new branch: it may ask how far a step has got, or handle an error. A branch that chooses
 what happens to a member belongs in `plan/`, as a step or a field of one."""

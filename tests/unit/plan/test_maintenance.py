@@ -9,13 +9,16 @@ from control_plane.clusters import demo
 from control_plane.maintenance import HOUR_MS, WINDOW
 from control_plane.scenes import look, serving, with_status
 from control_plane.world import World
-from lakebase_operator.api.maintenance import NOW, Maintenance, MaintenanceStatus, Rollout
+from lakebase_operator.api.maintenance import NOW, Held, HeldSpec, Maintenance, MaintenanceStatus, Rollout
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.plan.model import EnsureMember, RequestKind, Step
+from lakebase_operator.plan.branch.resize_or_restart import PENDING_MS_MAX
+from lakebase_operator.plan.model import EnsureMember, ObservedResize, Plan, RequestKind, ResizeState, Step
 from lakebase_operator.plan.operations.maintenance.held import in_force
 from lakebase_operator.plan.operations.maintenance.phases import STALLED_MS_MAX
 from lakebase_operator.plan.planner import plan
+from lakebase_operator.resources.kubernetes.pod import template
+from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.site import Role
 
 OLD, NEW = "engine:0", "engine:1"
@@ -130,6 +133,123 @@ def test_access_rules_hostnames_and_max_loss_do_not_wait() -> None:
         text = "".join(world.members.manifests[name].files.values())
         assert [it in text for it in (rule, "db.example.org", "9MB", "limit_ms")] == [True] * 4
         assert '"300"' not in text
+
+
+def shop(extension: str) -> list[object]:
+    """`spec.databases` with one extension."""
+    return [{"name": "shop", "owner": "app", "extensions": [{"name": extension}]}]
+
+
+def pods(world: World) -> list[object]:
+    """What Kubernetes would start the pods of each role with. The simulated world has no pods, and opens all ports."""
+    spec = in_force(world.cluster, state(world).held).spec
+    return [spec.has_read_pooler, *(template(spec, role, Defaults(OLD)).digest for role in Role)]
+
+
+_LIMIT = {"resources": {"limits": {"memory": "2Gi"}}}
+RESTARTING: dict[str, dict[str, object]] = {
+    "max_connections": {"postgres": {"parameters": {"max_connections": "300"}}},
+    "postgres.image": {"postgres": {"image": "mine"}},
+    "postgres.allowUntestedMinor": {"postgres": {"allowUntestedMinor": True}},
+    "compute.cache": {"compute": {"cache": {"size": "20Gi", "storageClass": "fast"}}},
+    "compute.walSize": {"compute": {"walSize": "3Gi"}},
+    "compute.temporarySize": {"compute": {"temporarySize": "3Gi"}},
+    "the extension pg_cron": {"databases": shop("pg_cron")},
+    "the extension pg_stat_statements": {"databases": []},
+    "TLS for hostnames and client certificates": {"services": {"hostnames": ["db.example.org"]}},
+    "pooler.readOnly": {"pooler": {"readOnly": True}},
+    "pooler.resources": {"pooler": _LIMIT},
+    "safekeepers.resources": {"safekeepers": _LIMIT},
+    "pageServers.resources": {"page_servers": _LIMIT},
+    "pageServers.cache": {"page_servers": {"cache": {"size": "60Gi"}}},
+    "retention.history": {"retention": {"history": "7d"}},
+    "retention.historySize": {"retention": {"historySize": "2Gi"}},
+    "overlay": {"overlay": {"compute": {"metadata": {"labels": {"team": "shop"}}}}},
+}
+
+
+@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
+@pytest.mark.parametrize("name", RESTARTING)
+def test_each_change_that_restarts_a_member_waits_also_if_it_arrives_with_the_window(name: str) -> None:
+    """Regression: a change in the same manifest as the window restarted PostgreSQL at once. Most of these never waited."""
+    world = serving(pooler={}, databases=shop("pg_stat_statements"), compute={"replicas": 2})
+    before = pods(world)
+
+    world.declare(maintenance=WINDOW, **RESTARTING[name])
+
+    assert (restarted(world.rounds(8)), pods(world), world.status.not_in_force) == (set(), before, ())
+    assert name in state(world).waiting
+    world.now += HOUR_MS
+    world.tick()
+    assert restarted(world.rounds(8)) or pods(world) != before
+    assert state(world).waiting == ()
+
+
+def test_a_change_of_a_paused_lakebase_waits_for_a_window_that_is_declared_later() -> None:
+    """No member has got the change yet."""
+    world = serving()
+    for change in ({"paused": True, **RESTARTING["max_connections"]}, {"maintenance": WINDOW}, {"paused": False}):
+        world.declare(**change)
+        assert not restarted(world.rounds(5))
+
+    assert state(world).waiting == ("max_connections",)
+
+
+def test_an_extension_is_created_only_once_its_library_is_loaded() -> None:
+    """The rest of its database's entry does not wait."""
+    held = state(serving(maintenance=WINDOW)).held
+    extensions = [{"name": "pg_cron"}, {"name": "vector"}]
+    declared = demo(maintenance=WINDOW, databases=[{"name": "shop", "owner": "app", "extensions": extensions}])
+
+    assert [it.name for it in in_force(declared, held).spec.databases[0].extensions] == ["vector"]
+
+
+def test_a_status_of_an_earlier_release_restarts_nothing_and_holds_later_changes() -> None:
+    """It lacks the values that did not wait then."""
+    world = serving(maintenance=WINDOW, databases=shop("pg_cron"), compute={"walSize": "3Gi"})
+    earlier = MaintenanceStatus(held=Held(engine_image=OLD, spec=HeldSpec(overlay={})))
+    world.reset_status(world.host, world.status.but(maintenance=earlier))
+
+    assert (restarted(world.rounds(5)), state(world).waiting) == (set(), ())
+    world.declare(compute={})
+    assert (restarted(world.rounds(5)), state(world).waiting) == (set(), ("compute.walSize",))
+
+
+@pytest.mark.parametrize(
+    "resize",
+    [
+        ObservedResize(ResizeState.REFUSED, ""),
+        ObservedResize(ResizeState.PENDING, "", pending_ms=PENDING_MS_MAX),
+        ObservedResize(ResizeState.NOT_ASKED, "", lowers_memory_limit=True),
+        None,
+    ],
+)
+def test_a_compute_that_needs_another_pod_waits_and_still_gets_its_access_rules(resize: ObservedResize | None) -> None:
+    """Regression: a size that the node could not apply in place restarted PostgreSQL at noon. Larger buffers wait, too."""
+    small, large = ({"replicas": 0, "resources": {"limits": {"memory": it}}} for it in ("1Gi", "16Gi"))
+    world, rule = serving(maintenance=WINDOW, compute=small), "host all leaver all reject"
+    world.declare(compute=large, postgres={"hba": [rule]})
+
+    def planned(status: ClusterStatus) -> Plan:
+        observed = with_status(look(world), maintenance=status.maintenance)
+        member = observed.members["demo-0"]
+        other = replace(
+            member,
+            revision=f"{member.revision} (other pod)",
+            resize=resize and replace(resize, revision=member.revision),
+        )
+        return plan(world.cluster, replace(observed, members={**observed.members, "demo-0": other}))
+
+    closed = planned(planned(world.status).status)
+
+    (step,) = (it for it in closed.steps if isinstance(it, EnsureMember))
+    text = "".join(step.manifest.files.values())
+    assert (step.restarts, step.keeps_pod, rule in text, "shared_buffers" in text) == (False, True, True, False)
+    assert closed.status.maintenance is not None
+    assert closed.status.maintenance.waiting == ("the computes' size" if resize else "a change of the computes' pods",)
+    world.now += HOUR_MS
+    world.tick()
+    assert restarted(list(planned(planned(closed.status).status).steps)) == {"demo-0"}
 
 
 def test_under_max_loss_the_safekeepers_restart_before_the_shipper() -> None:

@@ -6,6 +6,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from lakebase_operator.api.bootstrap import UUID_PATTERN
 from lakebase_operator.api.cluster import (
+    OWN_PAGE_SERVER_RESOURCES,
     OWN_RESOURCES,
     PERIOD_MS_MAX,
     SHARDS_MAX,
@@ -158,4 +159,5 @@ def hosted(branch: Branch, base: ClusterSpec) -> HostedBranch:
     }
     has_size = own.compute.resources or own.compute.autoscale
     overrides = [*SMALL_SETTINGS, *own.postgres.parameters, *([OWN_RESOURCES] if has_size else [])]
+    overrides += [OWN_PAGE_SERVER_RESOURCES] if own.page_servers.resources else []
     return HostedBranch(branch.metadata, base.model_copy(update=changes), frozenset(map(str.lower, overrides)))

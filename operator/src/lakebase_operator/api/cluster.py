@@ -1,6 +1,6 @@
 """LakebaseCluster: the manifest of a lakebase, for `kubectl apply` and for `lakebase-operator local up` alike."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Annotated, Literal, Self, cast
 
@@ -392,6 +392,7 @@ class LakebaseCluster(Model):
 
 
 OWN_RESOURCES = "compute resources"
+OWN_PAGE_SERVER_RESOURCES = "page server resources"
 
 
 @dataclass(frozen=True)
@@ -402,8 +403,17 @@ class HostedBranch:
     spec: ClusterSpec
     """The spec in effect: that of the lakebase, with the branch's differences."""
     overrides: frozenset[str] = frozenset()
-    """The parameters that do not come from the lakebase, in lower case, and `OWN_RESOURCES` if those of the computes do not."""
+    """The parameters that do not come from the lakebase, in lower case, and the `OWN_` marks of resources that do not."""
 
 
 Declared = LakebaseCluster | HostedBranch
 """What the planner and the platforms bring about: the main branch or another one, by its name and its spec."""
+
+
+def with_spec(cluster: Declared, spec: ClusterSpec) -> Declared:
+    """Returns the lakebase or the branch with another spec."""
+    if spec is cluster.spec:
+        return cluster
+    return (
+        replace(cluster, spec=spec) if isinstance(cluster, HostedBranch) else cluster.model_copy(update={"spec": spec})
+    )

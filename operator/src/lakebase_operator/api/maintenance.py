@@ -4,6 +4,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
+from lakebase_operator.api.compute import Compute
 from lakebase_operator.api.model import Model, OperatorModel, rules
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, within
 from lakebase_operator.api.schedule import CRON_PATTERN, check_cron, check_time_zone, next_ms
@@ -16,7 +17,7 @@ _DURATION_ADVICE = "write 5min to 7d"
 
 
 class Maintenance(Model):
-    """When restarts for new images, parameters and overlays may begin. Repairs never wait."""
+    """When restarts for new images and for changes of the manifest may begin. Repairs never wait."""
 
     window: Annotated[str, AfterValidator(check_cron)] = Field(
         json_schema_extra={"pattern": f"^{CRON_PATTERN}$", "maxLength": 200}
@@ -48,9 +49,22 @@ class HeldSpec(OperatorModel):
     parameters: dict[str, str] = Field(default_factory=dict)
     """Those that need a restart."""
     compute_resources: dict[str, object] = Field(default_factory=dict)
-    """`resources` and `autoscale`. They count only while parameters wait, which may not fit into less memory."""
+    """`resources` and `autoscale`. They count while parameters wait, which may not fit into less memory, and for the settings of
+    a compute that could not be resized in place.
+    """
     overlay: dict[str, object] | None = None
     """Absent if it is too large for the status; it then does not wait."""
+    others: dict[str, dict[str, object]] = Field(default_factory=dict)
+    """The other fields whose change restarts members, by section. A section that is absent does not wait."""
+    libraries: dict[str, str] | None = None
+    """The libraries that declared extensions add; pg_cron's with its database. Absent if an older operator wrote the status."""
+    has_tls: bool | None = None
+    """Whether hostnames or client certificates turn TLS on. Absent if an older operator wrote the status."""
+
+    def sized(self, declared: Compute) -> Compute:
+        """Returns the declared computes with the size that is held."""
+        size = Compute.model_validate(self.compute_resources)
+        return declared.model_copy(update={"resources": size.resources, "autoscale": size.autoscale})
 
 
 class Held(OperatorModel):

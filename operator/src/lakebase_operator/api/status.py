@@ -28,7 +28,7 @@ from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepSta
 from lakebase_operator.api.compute_size import ComputeSize
 from lakebase_operator.api.crash_status import Crash
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
-from lakebase_operator.api.maintenance import MaintenanceStatus
+from lakebase_operator.api.maintenance import HeldSpec, MaintenanceStatus
 from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
@@ -586,6 +586,8 @@ class ClusterStatus(Grants):
     """Changes of the manifest that have not taken effect yet, by member. Absent if an older operator wrote the status."""
     maintenance: MaintenanceStatus | None = Field(default=None, exclude_if=lambda value: value is None)
     """Only with `spec.maintenance` or the chart's `rollouts.atOnce`, and during `restart`."""
+    started_with: HeldSpec | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Without `spec.maintenance`: the values whose change restarts members. A window that arrives with a change holds these."""
     volumes: Volumes | None = None
     """On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can be corrected."""
     history: History | None = None

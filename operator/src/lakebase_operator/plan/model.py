@@ -490,6 +490,8 @@ class EnsureMember:
     abandons_generation: int | None = None
     """With `restarts`: if the page server to be stopped still has this shard generation, do not wait for its end, and delete its
     volume. Set only where the site has volumes."""
+    keeps_pod: bool = False
+    """The files are for the compute's present pod, although another one is declared: that waits for the maintenance window."""
 
     @property
     def keeps_running(self) -> bool:

@@ -48,7 +48,7 @@ from lakebase_operator.plan.operations.backup.status import BACKUP
 from lakebase_operator.plan.operations.failover.decision import decide_writer
 from lakebase_operator.plan.operations.failover.phases import drive_failover, tell_waiting_clients
 from lakebase_operator.plan.operations.failover.status import FAILOVER
-from lakebase_operator.plan.operations.maintenance.held import held_values, in_force
+from lakebase_operator.plan.operations.maintenance.held import held_for, held_values, in_force
 from lakebase_operator.plan.operations.maintenance.phases import begin_rollout, follow_rollout
 from lakebase_operator.plan.operations.reshard.phases import note_declared_shards, reshard
 from lakebase_operator.plan.operations.reshard.status import RESHARD
@@ -100,7 +100,7 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
     host = observed.host
     held = held_values(cluster.spec, observed.status if host is None else host.status, observed.fleet)
     draft = Draft(in_effect(in_force(cluster, held), observed.status), observed)
-    draft.as_written = cluster.spec
+    draft.as_written, draft.held = cluster.spec, held_for(cluster, held)
     if host is not None:
         note_origin(draft, host)
     if host is not None and host.entry is not None and host.entry.state in ENDED and not observed.copy:
@@ -195,6 +195,7 @@ def _plan_successor(draft: Draft, _log: Log) -> None:
     # A fence that is declared now applies to the successor once it serves.
     cluster = HostedBranch(draft.cluster.metadata, draft.spec.model_copy(update={"fenced": False}))
     inner = Draft(cluster, draft.whole, restore.successor)
+    inner.held = draft.held
     _follow_recipes(inner)
     check_branch(inner.observed, inner.stored, inner.status, inner.acts)
     changed = restore.but(successor=restore.successor.but(**inner.status.grants()))

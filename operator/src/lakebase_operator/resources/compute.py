@@ -53,6 +53,7 @@ def compute(
     lacks_operator: bool = False,
     is_sealed: bool = False,
     holds_jobs: bool = False,
+    has_tls: bool | None = None,
     preloaded: Mapping[str, str] | None = None,
 ) -> Manifest:
     """Returns the manifest of a compute. It never names the primary: an agent is a replica or a spare until it has a term.
@@ -60,6 +61,7 @@ def compute(
     lacks_operator: the database was imported, and may not have the operator's role yet.
     is_sealed: PostgreSQL admits only the operator, and starts neither subscriptions nor scheduled jobs.
     holds_jobs: a pg_cron that the database's own configuration files load starts no job. Unlike a seal, this ends by a reload.
+    has_tls: whether PostgreSQL offers TLS with its member's certificate, if not as the spec alone asks for.
     preloaded: the settings that load the libraries of extensions, if not those that the spec alone asks for.
 
     The shard map, the safekeepers' addresses and the limits derived from the safekeepers' disks are not part of the revision,
@@ -93,7 +95,8 @@ def compute(
     disk_size = spec.safekeepers.storage.size if site.has_volumes else None
     loaded = preload_settings(spec, site, major) if preloaded is None else preloaded
     parameters = {name: value for name, value in spec.postgres.parameters.items() if name.lower() not in loaded}
-    parameters |= {**loaded, **(tls_settings(place) if spec.needs_tls else {}), **site.postgres_parameters}
+    has_tls = spec.needs_tls if has_tls is None else has_tls
+    parameters |= {**loaded, **(tls_settings(place) if has_tls else {}), **site.postgres_parameters}
     if is_sealed:
         parameters = {name: value for name, value in parameters.items() if name.lower() not in _SEALED} | _SEALED
     chosen = {name.lower() for name in parameters}
@@ -151,6 +154,7 @@ def compute(
         labels={"branch": identity.branch, "writer": grant.writer, **({SPARE: "true"} if grant.is_spare else {})},
         revision=digest(*before, at_start, *behind, *restarting),
         digest=digest(*files.values()),
+        has_tls=has_tls,
         more_disk_bytes=budgets.total_bytes,
         unsized_config=config({name: it for name, it in reloadable.items() if name not in sized}) if sized else "",
     )

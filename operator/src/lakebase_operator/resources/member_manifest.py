@@ -53,6 +53,8 @@ class Manifest:
     """The member needs the keys to the `backup_store` of its role. `revision` changes with this, and with them."""
     kms_key: str | None = None
     """For a member that writes to object storage: `spec.objectStorage.kmsKey`. `revision` changes with it."""
+    has_tls: bool = False
+    """For a compute: PostgreSQL reads the member's key, even if the spec no longer needs TLS."""
     more_disk_bytes: int = 0
     """For a compute: the room that its disk needs beside the cache. The local platform ignores this."""
     unsized_config: str = ""

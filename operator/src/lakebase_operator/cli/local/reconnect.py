@@ -2,9 +2,10 @@
 
 from lakebase_operator import naming
 from lakebase_operator.api.pooler import RECONNECTED
+from lakebase_operator.plan.operations.maintenance.held import in_force
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
-from lakebase_operator.platform.local.state_files import read_manifest
+from lakebase_operator.platform.local.state_files import present_status, read_manifest
 from lakebase_operator.proxy.console import ConsoleError, reconnect
 
 
@@ -14,8 +15,10 @@ def reconnect_pooler(directory: Directory) -> None:
     if declared.spec.pooler is None:
         raise NotReady("this lakebase has no pooler")
     name = naming.pooler(declared.metadata.name, 0)
+    state = present_status(directory).maintenance
+    has_reads = in_force(declared, state and state.held).spec.has_read_pooler
     try:
-        reconnect(directory.volume(name) / "data", has_reads=declared.spec.has_read_pooler)
+        reconnect(directory.volume(name) / "data", has_reads=has_reads)
     except ConsoleError as error:
         raise NotReady(f"{name}: {error}") from error
     print(f"{name} {RECONNECTED}")

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from lakebase_operator.api.quantities import format_size
 from lakebase_operator.api.status import ReshardCause, Volumes
+from lakebase_operator.plan.branch.resize_or_restart import spec_of
 from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch.shard_maps import wanted_count
 from lakebase_operator.plan.core.computes import is_primary, is_replica, is_spare
@@ -69,19 +70,19 @@ def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) 
                 # A replica then restarts by itself, so commands can wait for it. A primary keeps the raised setting until a
                 # restart.
                 found[grant.name] = text
-        elif report is not None and _has_other_settings(draft, report.followed_settings):
+        elif report is not None and _has_other_settings(draft, grant.name, report.followed_settings):
             found[grant.name] = f"{grant.name} is yet to reload the changed settings"
         elif lacks_files:
             found[grant.name] = unwritten
     draft.differences = tuple(found[name] for name in sorted(found))
 
 
-def _has_other_settings(draft: Draft, followed: Mapping[str, str] | None) -> bool:
+def _has_other_settings(draft: Draft, compute: str, followed: Mapping[str, str] | None) -> bool:
     """Whether a compute reports other reloadable settings than declared. Its libraries change only with a restart."""
     if followed is None:
         return False
     reloaded = {name: value for name, value in followed.items() if name != LIBRARIES}
-    return reloaded != reloadable_settings(draft.spec, draft.site)
+    return reloaded != reloadable_settings(spec_of(draft, compute), draft.site)
 
 
 def _is_manifest_change(draft: Draft, name: str) -> bool:

@@ -132,9 +132,8 @@ def needs_libraries(draft: Draft) -> bool:
 def wanted_preloads(draft: Draft) -> dict[str, str]:
     """The settings that load the libraries of extensions. A branch gets those of its lakebase."""
     status = draft.status if draft.observed.host is None else draft.observed.host.status
-    return preload_settings(
-        draft.spec, draft.site, draft.stored.postgres_major, is_audited=bool(status.audited_databases)
-    )
+    is_audited, held = bool(status.audited_databases), draft.held and draft.held.libraries
+    return preload_settings(draft.spec, draft.site, draft.stored.postgres_major, is_audited=is_audited, held=held)
 
 
 def _note_audited(draft: Draft, pending: list[str]) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from hashlib import sha256
 
+from lakebase_operator.api.cluster import with_spec
 from lakebase_operator.api.status import ComputeGrant, FailoverCause, FailoverPhase
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import lacks_operator
@@ -22,7 +23,12 @@ from lakebase_operator.plan.branch.read_scaling import (
     end_restart_drain,
     follow_drains,
 )
-from lakebase_operator.plan.branch.resize_or_restart import resize_in_place
+from lakebase_operator.plan.branch.resize_or_restart import (
+    has_only_other_pod,
+    resize_in_place,
+    spec_of,
+    waits_for_window,
+)
 from lakebase_operator.plan.branch.roles import needs_libraries, wanted_preloads
 from lakebase_operator.plan.branch.store_check import may_restart
 from lakebase_operator.plan.branch.terms import SWITCHOVER_LAG_MAX_BYTES, record
@@ -61,7 +67,7 @@ from lakebase_operator.plan.core.promotion_candidates import (
 from lakebase_operator.plan.core.quorum import Log, is_majority
 from lakebase_operator.plan.core.restart_marks import marked
 from lakebase_operator.plan.core.seal import is_returning
-from lakebase_operator.plan.model import ObservedMember, RemoveMember
+from lakebase_operator.plan.model import EnsureMember, ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.max_loss import obeying
 from lakebase_operator.resources.member_manifest import Manifest
@@ -169,7 +175,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
 
     def render(grant: ComputeGrant, preloads: bool) -> Manifest:
         manifest = compute(
-            draft.cluster,
+            with_spec(draft.cluster, spec_of(draft, grant.name)),
             draft.identity,
             grant,
             safekeepers,
@@ -180,6 +186,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             lacks_operator=lacks_operator(draft),
             is_sealed=is_sealed(draft),
             holds_jobs=holds_jobs(draft),
+            has_tls=draft.held and draft.held.has_tls,
             preloaded=wanted_preloads(draft) if preloads else {},
         )
         return obeying(manifest, obeyed_limit_ms(draft), draft.name, draft.site)
@@ -203,7 +210,12 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
         if has_ended and _is_failover_better(draft, log, grant.name):
             draft.wait(f"{grant.name}: restarts after another compute has taken over as the primary")
             continue
-        outdated += keep_member(draft, confined(draft, render(grant, preloads)))
+        manifest = confined(draft, render(grant, preloads))
+        draft.has_other_pods |= member is not None and has_only_other_pod(member, marked(draft, manifest))
+        if waits_for_window(draft, marked(draft, manifest)):
+            draft.postponed.add(grant.name)
+            manifest = confined(draft, render(grant, preloads))
+        outdated += keep_member(draft, manifest)
     return outdated
 
 
@@ -264,11 +276,11 @@ def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
         elif member.quick_ends:
             draft.wait(f"{manifest.name}: {_early_end(member)}")
         return []
-    if member.revision != manifest.revision:
+    if member.revision != manifest.revision and manifest.name not in draft.postponed:
         return [manifest]
     if member.digest != manifest.digest:
         draft.unwritten.add(manifest.name)
-        draft.ensure(manifest)
+        draft.do(EnsureMember(manifest, member.instance, keeps_pod=manifest.name in draft.postponed))
     elif manifest.role is Role.COMPUTE and _has_old_access_rules(draft, manifest):
         draft.unwritten.add(manifest.name)
     return []

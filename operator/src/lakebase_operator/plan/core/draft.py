@@ -9,6 +9,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from lakebase_operator.api.branch_status import FirstError
 from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.maintenance import HeldSpec
 from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, ShardGrant, Topic
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.core.states import own_view, successor_view
@@ -54,6 +55,8 @@ class Draft:
         self.cluster, self.spec = cluster, cluster.spec
         self.as_written = cluster.spec
         """The spec with the changes that wait for the maintenance window, which `spec` lacks."""
+        self.held: HeldSpec | None = None
+        """With a window: the values that stay in force for this branch, including those that `spec` cannot express."""
         self.name, self.site = whole.name, whole.site
         self.kind = Kind.SUCCESSOR if successor is not None else Kind.MAIN if whole.host is None else Kind.NAMED
         self.whole = whole
@@ -76,6 +79,10 @@ class Draft:
         """Running members whose configuration files are out of date, or have not been read by PostgreSQL yet."""
         self.outdated: frozenset[str] = frozenset()
         """Members that need a restart to run with what is declared."""
+        self.postponed: set[str] = set()
+        """Computes whose pods differ from the declared ones, and are replaced only in the maintenance window."""
+        self.has_other_pods = False
+        """A compute's pod is not as declared yet, and may have its former size."""
         self.corrects_addresses = False
         """The log has wrong addresses of its safekeepers (`addresses.py`)."""
         self.awaits_store_for: str | None = None

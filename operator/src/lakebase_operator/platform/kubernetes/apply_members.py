@@ -53,7 +53,7 @@ class MemberApplier:
             self._parts.exits.forget(name)
         live = None if present is None or _has_ended(present, role, now) else present
         kept = retains(owner, cluster.spec)
-        if live is not None and not _matches(live, manifest, declared, now):
+        if live is not None and not _takes_files(live, step, declared, now):
             if step.restarts:
                 await self._stop_outdated(step, declared, live)
             else:
@@ -197,7 +197,7 @@ def _has_ended(present: Object, role: Role, now: datetime) -> bool:
     return is_over or (role is Role.COMPUTE and not process_of(present, now).running)
 
 
-def _matches(present: Object, manifest: Manifest, declared: Template, now: datetime) -> bool:
-    """Whether a pod was made from this revision of the manifest and from this template."""
-    is_same = is_as_declared(present, declared, now)
-    return is_same and annotations(present).get(naming.ANNOTATION_REVISION) == manifest.revision
+def _takes_files(present: Object, step: EnsureMember, declared: Template, now: datetime) -> bool:
+    """Whether a pod was made from this revision of the manifest, and from this template unless the step keeps the pod."""
+    is_same = step.keeps_pod or is_as_declared(present, declared, now)
+    return is_same and annotations(present).get(naming.ANNOTATION_REVISION) == step.manifest.revision

@@ -116,7 +116,7 @@ class Applier:
         make_way(directory, for_others=self._postgres_group(role) is not None)
         hostnames = hostnames_of(cluster.spec, role)
         await self._site.authority.ensure(manifest.cluster, record.certificate, name, manifest.branch, hostnames)
-        if cluster.spec.needs_tls:
+        if cluster.spec.needs_tls or manifest.has_tls:
             self._site.authority.share(name, self._postgres_group(role))
         await asyncio.to_thread(self._put_files, directory, manifest)
         incarnation = _incarnation(step, supervisor.wanted_member(name), supervisor.state(name))

@@ -15,7 +15,13 @@ from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.plan.operations.maintenance.held import changes_between, declared_values, held_values
+from lakebase_operator.plan.operations.maintenance.held import (
+    SIZE,
+    changes_between,
+    declared_values,
+    held_values,
+    restarting_parts,
+)
 from lakebase_operator.resources.member_manifest import digest
 
 STALLED_MS_MAX = 900_000
@@ -34,6 +40,7 @@ def begin_rollout(draft: Draft, log: Log) -> None:
     held = wanted = None
     if draft.kind is Kind.MAIN:
         held, wanted = held_values(draft.as_written, draft.stored, fleet), declared_values(draft.as_written, fleet)
+        draft.note(started_with=None if draft.spec.maintenance else restarting_parts(draft.as_written))
     requested, is_urgent = state.requested, False
     if request := pending_request(draft, RequestKind.RESTART):
         draft.note(last_request=request.id)
@@ -47,16 +54,21 @@ def begin_rollout(draft: Draft, log: Log) -> None:
     rollout, begun, waiting, wants_turn = state.rollout, list[str](), list[str](), False
     engine_image = rollout.engine_image if rollout else ""
     if held is not None and wanted is not None:
+        held = _with_harmless_changes(draft, held, wanted)
         wants_turn = not obstacle and held.engine_image != wanted.engine_image and _is_well(draft, log)
         has_turn = not fleet.has_turns or (wants_turn and fleet.has_turn) or (is_urgent and not fleet.stopped_by)
         takes_engine = is_new or bool(engine_image) or (has_turn and not obstacle)
         taken = Held(engine_image=wanted.engine_image if takes_engine else held.engine_image, spec=wanted.spec)
         if obstacle and not is_new and rollout is None:
-            taken = _without_changes(held, wanted)
+            taken = held
         begun, waiting = list(changes_between(held, taken)), list(changes_between(taken, wanted))
         if taken.engine_image != held.engine_image:
             engine_image = taken.engine_image
         held, wants_turn = taken, wants_turn and not takes_engine
+    if draft.postponed:
+        is_resized = all(draft.observed.members[name].resize for name in draft.postponed)
+        change = SIZE if is_resized else "a change of the computes' pods"
+        (waiting if obstacle else begun).extend({change} - {*waiting, *begun})
     if requested:
         (waiting if obstacle else begun).append(_RESTART)
     if begun:
@@ -121,11 +133,15 @@ def _obstacle(draft: Draft) -> tuple[str, str]:
     return held_by(draft, Work.BEGIN_ROLLOUT), ""
 
 
-def _without_changes(held: Held, wanted: Held) -> Held:
-    """What is held, with the declared resources unless they wait together with parameters."""
-    if held.spec is None or wanted.spec is None or held.spec.parameters != wanted.spec.parameters:
+def _with_harmless_changes(draft: Draft, held: Held, wanted: Held) -> Held:
+    """What is held, with the declared values that restart nothing: a size that all computes have, and TLS if it is on anyway."""
+    if (old := held.spec) is None or (new := wanted.spec) is None:
         return held
-    return held.but(spec=held.spec.but(compute_resources=wanted.spec.compute_resources))
+    if old.parameters == new.parameters and not draft.has_other_pods:
+        old = old.but(compute_resources=new.compute_resources)
+    if "ssl" in draft.site.postgres_parameters:
+        old = old.but(has_tls=new.has_tls)
+    return held.but(spec=old)
 
 
 def _is_well(draft: Draft, log: Log) -> bool:
