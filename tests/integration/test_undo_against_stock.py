@@ -1,8 +1,11 @@
 """`recover`, and `revert` of random mistakes, on one lakebase. Stock PostgreSQL says what the result must be."""
 
-from collections.abc import Generator, Iterator
+import json
+import re
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack
+from pathlib import Path
 from random import Random
 
 import psycopg
@@ -12,10 +15,13 @@ from psycopg import Connection
 import lakebase as api
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.platform.local.branches import read_branch
-from lakebase_testing import mistakes
-from lakebase_testing.environment import scratch
+from lakebase_testing import drawn_mistakes, mistakes
+from lakebase_testing.documents import TOP, blocks
+from lakebase_testing.drawn_mistakes import Draw
 from lakebase_testing.local import LocalBranch, LocalLakebase
-from lakebase_testing.postgres import StockServer, base_backup, number, value
+from lakebase_testing.postgres import StockServer, number, value
+from lakebase_testing.shell import typed
+from lakebase_testing.stock_twin import Side, await_contents, in_lakebase, in_stock, stock_server, subscriber, twins
 from lakebase_testing.undoing import (
     GUARD,
     ROLES,
@@ -30,12 +36,57 @@ from lakebase_testing.undoing import (
 )
 from lakebase_testing.waiting import wait_for
 
+# A table with everything that its copy lacks, and with names and texts that careless printing would change.
+INVOICES = r"""
+CREATE PUBLICATION everything FOR ALL TABLES;
+SET ROLE app;
+CREATE SCHEMA tools;
+CREATE FUNCTION inner_part(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT upper($1)';
+CREATE FUNCTION loud(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT inner_part($1)';
+CREATE TABLE "user" (id int PRIMARY KEY); INSERT INTO "user" VALUES (1);
+CREATE TABLE log (line text);
+CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO log VALUES (TG_ARGV[0]); RETURN NULL; END';
+CREATE FUNCTION gone() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+CREATE TABLE invoices (
+  id serial, number int GENERATED ALWAYS AS IDENTITY, year int, "user" int CONSTRAINT payer REFERENCES "user", note text,
+  shout text GENERATED ALWAYS AS (loud(note)) STORED, PRIMARY KEY (id, year)) PARTITION BY LIST (year);
+CREATE TABLE tools."order" PARTITION OF invoices FOR VALUES IN (2025);
+CREATE TABLE U&"this\000Ayear\001B\\" PARTITION OF invoices DEFAULT;
+INSERT INTO invoices (year, "user", note)
+  SELECT 2025 + n % 2, 1, (SELECT string_agg(md5((n * m)::text), '') FROM generate_series(1, 3 * n) m)
+  FROM generate_series(1, 100) n;
+ALTER SEQUENCE invoices_id_seq RESTART WITH 101; SELECT setval('invoices_number_seq', 100);
+CREATE TABLE lines (invoice int, year int, FOREIGN KEY (invoice, year) REFERENCES invoices);
+INSERT INTO lines VALUES (2, 2025);
+CREATE VIEW totals AS SELECT count(*) FROM invoices;
+CREATE TRIGGER channel AFTER INSERT ON invoices FOR EACH ROW EXECUTE FUNCTION note(E'{"channel":"orders"}\t  \\n\n');
+CREATE TRIGGER "off" AFTER INSERT ON invoices FOR EACH ROW EXECUTE FUNCTION note('disabled');
+CREATE TRIGGER lost AFTER DELETE ON invoices EXECUTE FUNCTION gone();
+ALTER TABLE invoices DISABLE TRIGGER "off"; ALTER TABLE tools."order" ENABLE ALWAYS TRIGGER "off";
+CREATE RULE keep AS ON DELETE TO invoices DO ALSO (INSERT INTO log VALUES ('a'); INSERT INTO log VALUES (OLD.note));
+ALTER TABLE invoices ENABLE REPLICA RULE keep;
+CREATE STATISTICS tools.pairs ON year, "user" FROM invoices; ALTER STATISTICS tools.pairs SET STATISTICS 7;
+COMMENT ON TRIGGER channel ON invoices IS E'it''s \\ "a"'; COMMENT ON CONSTRAINT payer ON invoices IS 'who pays';
+COMMENT ON RULE keep ON invoices IS 'rule'; COMMENT ON STATISTICS tools.pairs IS 'statistics';
+CREATE PUBLICATION "Some" FOR TABLE tools."order" (id, year, "user") WHERE (id > 5);
+GRANT SELECT, INSERT ON invoices TO pg_monitor WITH GRANT OPTION; GRANT UPDATE ("user") ON invoices TO PUBLIC;
+GRANT USAGE ON invoices_id_seq TO PUBLIC; REVOKE TRUNCATE ON tools."order" FROM app;
+RESET ROLE
+"""
+
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """The lakebase of all tests in this file."""
     with tidy_lakebase() as lakebase:
         yield lakebase
+
+
+@pytest.fixture(scope="module")
+def stock() -> Iterator[StockServer]:
+    """The judge."""
+    with stock_server() as server:
+        yield server
 
 
 @pytest.fixture
@@ -70,7 +121,7 @@ def kill_while_it_copies(lakebase: LocalLakebase, app: Connection, xid: str, tab
 
 
 def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: LocalLakebase, app: Connection) -> None:
-    """Its checks run as its owner, and default privileges give nobody else access. It drops the role of a killed run.
+    """From Python. Its checks run as its owner, and default privileges give no role access. It drops the role of a killed run.
 
     Regression: a killed run left the owner CREATE on the schema.
     """
@@ -93,10 +144,10 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
     copy = f'recovered_{xid}."In\'voices"'
 
     kill_while_it_copies(stored(lakebase), app, xid, '"In\'voices"')
-    told = lakebase.command("recover", "--table", '"In\'voices"', "--before", xid).stdout
+    name = api.local(lakebase.directory.root).recover(table='"In\'voices"', before=int(xid))
 
     commit(app, *(f"ALTER DEFAULT PRIVILEGES REVOKE ALL ON {kind} FROM PUBLIC" for kind in ("TABLES", "SEQUENCES")))
-    assert told == f'{copy} has the 100 rows of public."In\'voices". Its owner is app, and it has no grants.\n'
+    assert (name, number(app, f"SELECT count(*) FROM {copy}")) == (copy, 100)
     assert rows(app, f"INSERT INTO {copy} (total) VALUES (50) RETURNING id > 100, tax") == [(True, 10)]
     oid = number(app, f"SELECT $${copy}$$::regclass::oid")
     kinds = f"SELECT contype::text FROM pg_constraint WHERE conrelid = {oid} AND contype <> 'n' ORDER BY 1"
@@ -108,40 +159,120 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
     assert rows(app, f"SELECT rolname {ROLES}") == []
 
 
-def test_dropped_database_comes_back_under_a_new_name(lakebase: LocalLakebase) -> None:
-    """From Python. A check sees that only superusers could connect while the rows were loaded."""
-    with superuser(lakebase) as connection:
-        connection.execute("CREATE DATABASE shop STRATEGY file_copy CONNECTION LIMIT 7")
-        with superuser(lakebase, "shop") as shop:
-            commit(
-                shop,
-                "CREATE FUNCTION is_closed() RETURNS bool RETURN "
-                "(SELECT datname = 'shop' OR datconnlimit = 0 FROM pg_database WHERE datname = current_database())",
-                "CREATE TABLE t (n int CHECK (is_closed())); INSERT INTO t VALUES (7)",
-            )
-        moment = str(value(connection, "SELECT pg_current_wal_insert_lsn()::text"))
-        connection.execute("DROP DATABASE shop")
-
-    refusal = lakebase.command("recover", "--database", "shop", "--at", moment, check=False).stderr
-    name = api.local(stored(lakebase).directory.root).recover(database="shop", at=moment, trust_owners=True)
-
-    assert "--trust-owners" in refusal
-    assert name.startswith("shop_recovered_")
-    with superuser(lakebase, name) as copy:
-        assert rows(copy, "TABLE t") == [(7,)]
-        assert number(copy, "SELECT datconnlimit FROM pg_database WHERE datname = current_database()") == 7
+def run_mistake(side: Side, *statements: str) -> str:
+    """Returns the id of the transaction that has run the statements."""
+    with side.connect() as connection:
+        return commit(connection, *statements)
 
 
-@contextmanager
-def stock_server() -> Generator[Connection]:
-    """Yields a session with an ordinary PostgreSQL."""
-    server = StockServer.create(scratch("judge"), base_backup())
-    server.start()
-    try:
-        with server.connect() as connection:
-            yield connection
-    finally:
-        server.stop()
+@pytest.mark.promise("The statements that `recover` prints put a dropped table back as it was")
+def test_printed_statements_restore_what_stock_postgresql_has(lakebase: LocalLakebase, stock: StockServer) -> None:
+    """The table's owner pastes them. Neither a subscriber nor a slot's consumer gets a row of the copy.
+
+    Regressions: partitions stayed behind, for the clean-up to drop them. Quotes vanished from the printed SQL, a disabled
+    trigger came back enabled, a restarted sequence began at 1, and statistics and publications were left out in silence.
+    The copy stopped subscribers, and a generated column's function did not find another one.
+    """
+    with (
+        twins(lakebase, stock, "books", INVOICES) as (ours, judge),
+        subscriber(lakebase, stock, "books", "everything") as follower,
+    ):
+        xid = run_mistake(ours, "DROP TABLE invoices CASCADE; DROP FUNCTION gone")
+        judge.run("DROP VIEW totals; DROP FUNCTION gone CASCADE")
+        ours.run("SELECT pg_create_logical_replication_slot('decoded', 'test_decoding')")
+
+        result = stored(lakebase).command("recover", "--table=invoices", "--database=books", "--before", xid)
+
+        with ours.connect() as connection:
+            changes = "SELECT data FROM pg_logical_slot_peek_changes('decoded', NULL, NULL) WHERE data LIKE 'table%'"
+            assert rows(connection, changes) == []
+            connection.execute("SELECT pg_drop_replication_slot('decoded')")
+        as_app, _, rest = result.stdout.partition(
+            "Not included, because function public.gone() does not exist:\n  CREATE"
+        )
+        assert "run as app:" in as_app
+        assert "are not recovered: view public.totals.\n" in rest
+        assert "FOR ALL TABLES: everything." in result.stderr
+        assert result.stdout.replace("\n", "").isprintable()
+        ours.paste(as_app, "app")
+        ours.paste(rest.partition("Finally")[2])
+        assert ours.definitions() == judge.definitions()
+        for side in (ours, judge):
+            side.run("""INSERT INTO invoices (year, "user", note) VALUES (2026, 1, 'new')""")
+        assert ours.contents() == judge.contents()
+        await_contents(follower, stock, judge.contents())
+
+
+def test_printed_statements_fit_what_has_changed_since(lakebase: LocalLakebase, app: Connection) -> None:
+    """The table's schema is gone, and so is a row that it refers to. Later, a partition that still exists is recovered.
+
+    The second copy is read from the page server, so it also shows that the rows of the first one were durable.
+    """
+    commit(
+        app,
+        "CREATE TABLE payers (id int PRIMARY KEY); INSERT INTO payers VALUES (1), (2); CREATE SCHEMA sales",
+        "CREATE TABLE sales.bills (id int PRIMARY KEY REFERENCES payers) PARTITION BY LIST (id)",
+        "CREATE TABLE sales.middle PARTITION OF sales.bills DEFAULT PARTITION BY LIST (id)",
+        "CREATE TABLE sales.part PARTITION OF sales.middle DEFAULT; INSERT INTO sales.bills VALUES (1), (2)",
+        "CREATE TABLE reminders (bill int REFERENCES sales.bills); INSERT INTO reminders VALUES (1)",
+    )
+    xid, ours = commit(app, "DROP SCHEMA sales CASCADE; DELETE FROM payers WHERE id = 2"), in_lakebase(lakebase, "app")
+
+    told = stored(lakebase).command("recover", "--table=sales.bills", "--before", xid).stdout
+    ours.paste(re.sub(r"Not included, because .* Key \(id\)=\(2\) is not present .*:\n.*", "", told))
+    xid = commit(app, "INSERT INTO sales.bills VALUES (3)")
+    again = stored(lakebase).command("recover", "--table=sales.part", "--before", xid).stdout
+
+    assert "run as a superuser:" in told
+    assert again.startswith(
+        f"recovered_{xid}.part has the 2 rows of sales.part. Its owner is app, and it has no grants.\n"
+    )
+    assert "\nsales.part still exists." in again
+    assert "\n  ALTER TABLE public.reminders ADD CONSTRAINT" in again
+    ours.paste(again.partition("To replace")[0] + again.partition("Finally")[2])
+    assert rows(app, "TABLE sales.bills ORDER BY id") == [(1,), (2,), (3,)]
+    commit(app, "DROP SCHEMA sales CASCADE")
+
+
+def test_copy_that_cannot_be_made_says_what_to_do(lakebase: LocalLakebase, app: Connection) -> None:
+    """Regression: PostgreSQL's error was the whole message."""
+    commit(app, "CREATE TYPE mood AS ENUM ('a'); CREATE TABLE t (m mood)")
+    xid = commit(app, "DROP TYPE mood CASCADE")
+
+    errors = stored(lakebase).command("recover", "--table=t", "--before", xid, check=False).stderr
+
+    assert re.search(
+        rf'could not create recovered_{xid}.t: .*type "public.mood" does not exist\n.* --database NAME', errors
+    )
+
+
+def test_dropped_database_comes_back_under_a_new_name(lakebase: LocalLakebase, stock: StockServer) -> None:
+    """A check sees that only superusers could connect while the rows were loaded.
+
+    Regressions: the database's own settings, or a function that depends on the search_path, stopped the load. Unlogged tables
+    were empty without a word.
+    """
+    schema = """
+        CREATE FUNCTION is_closed() RETURNS bool
+          RETURN (SELECT datname = 'shop' OR datconnlimit = 0 FROM pg_database WHERE datname = current_database());
+        CREATE FUNCTION checks() RETURNS bool LANGUAGE sql AS 'SELECT is_closed()';
+        CREATE TABLE t (n int CHECK (checks())); INSERT INTO t VALUES (7);
+        CREATE UNLOGGED TABLE cache AS SELECT 1 AS n;
+        ALTER DATABASE shop CONNECTION LIMIT 7; ALTER DATABASE shop SET default_transaction_read_only = on
+    """
+    with twins(lakebase, stock, "shop", schema) as (ours, judge):
+        with superuser(lakebase) as connection:
+            moment = str(value(connection, "SELECT pg_current_wal_insert_lsn()::text"))
+            connection.execute("DROP DATABASE shop")
+
+        refusal = lakebase.command("recover", "--database", "shop", "--at", moment, check=False).stderr
+        told = stored(lakebase).command("recover", "--database", "shop", "--at", moment, "--trust-owners").stdout
+        in_lakebase(lakebase).paste(told)
+
+        assert "--trust-owners" in refusal
+        assert "no history: public.cache.\n" in told
+        assert ours.definitions() == judge.definitions()
+        assert ours.contents() == judge.contents() | {"public.cache": []}
 
 
 def revert_and_count_reads(lakebase: LocalLakebase, holder: Connection, xid: str, table: str) -> int:
@@ -170,7 +301,7 @@ def revert_and_count_reads(lakebase: LocalLakebase, holder: Connection, xid: str
 @pytest.mark.promise("A revert takes back one transaction, and keeps all others")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 12))])
 def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
-    lakebase: LocalLakebase, app: Connection, seed: int
+    lakebase: LocalLakebase, stock: StockServer, app: Connection, seed: int
 ) -> None:
     """Other transactions run before, across and after the mistake's commit. Even seeds have a failover, and a rewrite.
 
@@ -214,7 +345,8 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
         app.execute("VACUUM FULL orders, tags, events")
         lakebase.command("failover", "--force")
     write(later)
-    with stock_server() as judge:
+    in_stock(stock).run(f"CREATE DATABASE shop_{seed} STRATEGY file_copy")
+    with stock.connect(f"shop_{seed}") as judge:
         for statement in (*earlier, *open_ones, *(each for some in beside for each in some), *later):
             commit(judge, statement)
         expected = mistakes.contents(judge)
@@ -225,3 +357,98 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
 
         assert mistakes.contents(connection) == expected
         assert reads == (0 if is_by_wal else 10)
+
+
+SEEDS_IN_CI = {drawn_mistakes.pagila: (6,), drawn_mistakes.generated: (1, 4)}
+"""Together they have every feature of the generated schemas, and every kind of mistake in those."""
+
+
+@pytest.mark.promise("A revert takes back one transaction, and keeps all others")
+@pytest.mark.promise("The statements that `recover` prints put a dropped table back as it was")
+@pytest.mark.parametrize(
+    ("draw", "seed"),
+    [
+        pytest.param(draw, seed, marks=() if seed in fixed else pytest.mark.soak)
+        for draw, fixed in SEEDS_IN_CI.items()
+        for seed in sorted({*fixed, *range(8 * len(fixed))})
+    ],
+)
+def test_undoing_in_a_drawn_schema_leaves_what_stock_postgresql_has(
+    lakebase: LocalLakebase, stock: StockServer, draw: Callable[[Random], Draw], seed: int
+) -> None:
+    """Stock PostgreSQL runs the later transactions without the mistake. A subscriber must arrive at the same rows.
+
+    Then a table is dropped and recovered, and stock PostgreSQL drops only the objects that `recover` says it lacks.
+    """
+    drawn = draw(Random(seed))
+    later = [statement for part in drawn.parts for statement in part.later]
+    publishing = f"CREATE PUBLICATION p FOR {drawn.publication}" if drawn.publication else ""
+    with twins(lakebase, stock, "drawn", f"{drawn.schema};\n{publishing}") as (ours, judge), ExitStack() as stack:
+        follower = stack.enter_context(subscriber(lakebase, stock, "drawn", "p")) if publishing else None
+        for side in (ours, judge):
+            side.run(*(f"ALTER DATABASE drawn SET {setting}" for setting in drawn.settings))
+        xid = run_mistake(ours, *(part.wrong for part in drawn.parts))
+        ours.run(*later)
+        judge.run(*(statement for part in drawn.parts for statement in part.kept), *later)
+        assert ours.contents() != judge.contents()
+
+        outcome = json.loads(stored(lakebase).command("revert", xid, "--apply", "--skip-conflicts", "--json").stdout)
+
+        assert ours.contents() == judge.contents()
+        assert any(table["conflicts"] for table in outcome["tables"]) == any(part.conflicts for part in drawn.parts)
+
+        xid = run_mistake(ours, f"DROP TABLE {drawn.dropped} CASCADE")
+        told = stored(lakebase).command("recover", "--table", drawn.dropped, "--database=drawn", "--before", xid).stdout
+        ours.paste(told)
+
+        lost = re.search(r"are not recovered: (.*)\.$", told, re.MULTILINE)
+        judge.run(*(f"DROP {it}" for it in (lost[1].split(", ") if lost else ())))
+        assert ours.definitions() == judge.definitions()
+        for side in (ours, judge):
+            side.run(drawn.last_write)
+        assert ours.contents() == judge.contents()
+        if follower:
+            await_contents(follower, stock, judge.contents())
+
+
+@pytest.mark.promise("The commands of the manual work as they are written")
+def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_path: Path) -> None:
+    """Runs every block of docs/guides/undo.md with other transaction IDs, and pastes the statements that its outputs show."""
+    commit(
+        app,
+        "CREATE TABLE orders (id int PRIMARY KEY, status text, note text)",
+        "INSERT INTO orders SELECT generate_series(1, 1000), 'paid'",
+        "CREATE TABLE invoices (id int, year int) PARTITION BY LIST (year); GRANT SELECT ON invoices TO PUBLIC",
+        "CREATE TABLE invoices_2026 PARTITION OF invoices DEFAULT; INSERT INTO invoices SELECT generate_series(1, 5120), 2026",
+    )
+    ids = {"81240": commit(app, "UPDATE orders SET status = 'cancelled'"), "81302": commit(app, "DROP TABLE invoices")}
+    commit(
+        app, "UPDATE orders SET status = 'cancelled' WHERE id = 7; UPDATE orders SET note = 'call first' WHERE id = 12"
+    )
+    with superuser(lakebase) as connection:
+        connection.execute("CREATE DATABASE shop STRATEGY file_copy")
+        # An older snapshot shows which transaction has deleted the database's row.
+        app.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        connection.execute("DROP DATABASE shop")
+        ids["81417"] = str(value(app, "SELECT xmax::text FROM pg_database WHERE datname = 'shop'"))
+        app.execute("COMMIT")
+    (tmp_path / ".lakebase").symlink_to(stored(lakebase).directory.root)
+    guide = TOP / "docs/guides/undo.md"
+    text = re.sub("|".join(ids), lambda it: ids[it[0]], "".join(blocks(guide, "")))
+    assert guide.read_text().count("```") == 2 * len(list(blocks(guide, ""))), "every block is a plain one"
+
+    def without_numbers(output: str) -> list[str]:
+        return [re.sub(r"\d[\d,]*", "0", line.rstrip()) for line in output.rstrip().splitlines()]
+
+    for command, shown in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", text, re.MULTILINE):
+        # The guide shows no progress lines.
+        seen = typed(f"{command} 2> errors || {{ cat errors; false; }}", tmp_path)
+        assert not shown or without_numbers(seen) == without_numbers(shown), seen
+        for sentence, statements in re.findall(r"^(.*):\n((?:  .*;\n)+)", shown, re.MULTILINE):
+            as_role = "--superuser" if "superuser" in sentence else ""
+            typed(f"lakebase psql {as_role} -- -v ON_ERROR_STOP=1 <<'END'\n{statements}END", tmp_path)
+
+    assert rows(app, "SELECT id FROM orders WHERE status <> 'paid' ORDER BY id") == [(7,), (12,)]
+    assert number(app, "SELECT count(*) FROM invoices") == 5120
+    assert rows(app, f"SELECT nspname FROM pg_namespace WHERE nspname ~ '^recovered_({'|'.join(ids.values())})$'") == []
+    in_lakebase(lakebase).run("DROP DATABASE shop")
