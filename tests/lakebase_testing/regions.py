@@ -27,7 +27,7 @@ def start_streaming(east: LocalLakebase, url: str) -> None:
 
 def reported_moment(said: str) -> float:
     """Returns the Unix time before which the promoted standby has every commit, by the output of `promote`."""
-    reported = re.search(r"promoted: .*before (\S+)", said)
+    reported = re.search(r"promoted: .*before ([^\s;]+)", said)
     assert reported is not None, said
     return datetime.fromisoformat(reported[1]).timestamp()
 

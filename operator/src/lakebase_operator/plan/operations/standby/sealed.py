@@ -79,9 +79,20 @@ def _follow_revival(draft: Draft, state: StreamStatus) -> None:
         draft.grant(stream=ended.but(sealed_by="", cancelled=number))
         draft.event("Revived", f"the standby {state.sealed_by} never started, and its seal is withdrawn")
     elif job is not None or draft.since_ms(state.revival_ms) >= JOB_MS_MAX:
-        why = engine_words(job.message) if job else "the job did not end: ask again"
+        why = _why_not_revived(engine_words(job.message)) if job else "the job did not end: ask again"
         draft.note(stream=ended, refusal=Refusal(request=state.revival, problem=why[:REASON_CHARACTERS]))
         draft.event(REFUSED, f"revive: {why}", warning=True)
+
+
+def _why_not_revived(cause: str) -> str:
+    if "unrecognized subcommand" in cause:
+        return "this lakebase's engine is too old to withdraw a seal: upgrade it, and ask again"
+    if "has taken over" in cause:
+        return (
+            f"{cause}. That standby has completed its restore, or its release is too old for a revival. "
+            "Go on with it, or create a new lakebase with bootstrap.restore"
+        )
+    return cause
 
 
 def commit_log_end(draft: Draft, log: Log) -> None:
