@@ -231,14 +231,14 @@ CREATE TABLE prices (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n amount);
 CREATE TABLE "Serial's" (id serial PRIMARY KEY); INSERT INTO "Serial's" SELECT FROM generate_series(1, 5);
 CREATE TABLE ev (year int PRIMARY KEY) PARTITION BY RANGE (year); CREATE TABLE ev_rest PARTITION OF ev DEFAULT;
 CREATE TABLE ev_old PARTITION OF ev FOR VALUES FROM (0) TO (10) PARTITION BY RANGE (year);
-CREATE TABLE ev_old_1 PARTITION OF ev_old DEFAULT; INSERT INTO ev VALUES (1), (20), (30);
-CREATE MATERIALIZED VIEW report AS SELECT 1 WITH NO DATA; INSERT INTO ev VALUES (40)
+CREATE TABLE ev_old_1 PARTITION OF ev_old DEFAULT; INSERT INTO ev VALUES (1), (2), (20), (30), (40);
+CREATE MATERIALIZED VIEW report AS SELECT 1 WITH NO DATA
 """
 SPOILING = """
 UPDATE users SET is_deleted = true, mood = 'sad'; UPDATE docs SET status = 'x' WHERE id = 1; DELETE FROM docs WHERE id = 2;
 UPDATE items SET pos = pos - 1; UPDATE queue SET pos = pos - 1; UPDATE seats SET pos = -pos; UPDATE seats SET pos = 3 + pos;
 DELETE FROM bookings; DELETE FROM prices WHERE n < 2; UPDATE prices SET id = DEFAULT; TRUNCATE "Serial's" RESTART IDENTITY;
-DELETE FROM ev WHERE year < 40
+UPDATE ev SET year = 50 WHERE year = 2; DELETE FROM ev WHERE year < 40
 """
 LATER = """
 INSERT INTO users VALUES (101, 'U7', false, 'sad'); ALTER TYPE mood RENAME VALUE 'glad' TO 'happy';
@@ -285,7 +285,10 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
         "public.bookings": {
             ('(2,"[3,5)")', 'conflicting key value violates exclusion constraint "bookings_during_excl"')
         },
-        "public.ev_rest": {("(30)", 'new row for relation "ev_rest" violates partition constraint')},
+        "public.ev_rest": {
+            ("(30)", 'new row for relation "ev_rest" violates partition constraint'),
+            (None, "it may have moved from or to public.ev_old_1, which --except skips"),
+        },
         "public.prices": {("(1,-1)", f"a column's type no longer accepts its value: {NEGATIVE}")},
         "public.queue": {
             ("(201,201)", "a later transaction wrote the same values"),
@@ -302,7 +305,7 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
     assert rows(app, "SELECT min(id), count(*) FROM queue WHERE id = pos") == [(202, 99)]
     assert rows(app, "SELECT id FROM bookings ORDER BY id") == [(1,), (3,)]
     assert rows(app, "TABLE prices ORDER BY id") == [(2, 1), (3, 2)]
-    assert rows(app, "TABLE ev ORDER BY year") == [(20,), (40,)]
+    assert rows(app, "TABLE ev ORDER BY year") == [(20,), (40,), (50,)]
     commit(app, told.partition("run:\n")[2])
     assert rows(app, """INSERT INTO "Serial's" DEFAULT VALUES RETURNING id""") == [(6,)]
 

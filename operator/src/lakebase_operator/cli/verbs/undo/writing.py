@@ -14,7 +14,7 @@ from lakebase_operator.cli.verbs.undo.steps import Steps
 from lakebase_operator.cli.verbs.undo.tables import text_of
 from lakebase_operator.postgres.psql import Session, literal
 
-_PARTS = 32
+_PARTS = 8
 """A statement that fails is repeated in so many parts. Each level of splitting can write all rows once more in vain."""
 _TAKEN = ("23505", "23P01")
 """`unique_violation` and `exclusion_violation`, which another order of the rows may avoid."""
