@@ -160,7 +160,8 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
     assert "was already reverted by transaction" in again.stderr
 
     database = api.local(stored(lakebase).directory.root)
-    assert database.revert(json.loads(rest.stdout)["revertedBy"], apply=True, trust_owners=True).reverted_by is not None
+    undone = database.revert(json.loads(rest.stdout)["revertedBy"], apply=True, trust_owners=True)
+    assert (undone.reverted_by is not None, undone.catalogs) == (True, ())
     assert rows(owner, "TABLE shifted ORDER BY id") == [(2, "A"), (3, "B"), (4, "C")]
 
 
@@ -315,7 +316,8 @@ COUNTED_KEYS = """
 CREATE SEQUENCE comparisons;
 CREATE FUNCTION compare(int, int) RETURNS int IMMUTABLE LANGUAGE plpgsql
   AS $$ BEGIN PERFORM nextval('public.comparisons'); RETURN btint4cmp($1, $2); END $$;
-CREATE FUNCTION same(int, int) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN public.compare($1, $2) = 0; END';
+CREATE FUNCTION same(int, int) RETURNS bool IMMUTABLE LANGUAGE plpgsql COST 1
+  AS 'BEGIN RETURN public.compare($1, $2) = 0; END';
 CREATE FUNCTION less(int, int) RETURNS bool IMMUTABLE RETURN compare($1, $2) < 0;
 CREATE OPERATOR === (LEFTARG = int, RIGHTARG = int, FUNCTION = same, COMMUTATOR = ===,
   RESTRICT = eqsel, JOIN = eqjoinsel, MERGES);

@@ -152,7 +152,9 @@ def take_back(
             person.remark(f"transaction {earlier} already reverted some of the rows: this run covers only the others")
         reverts = {(it.relation, xid): parse_lsn(it.commit_lsn) for it in notes for xid in it.writers}
         Tracer(person, timeline, superuser, live, reverts, seconds).trace(plan)
-        outcome = Outcome(end.xid, database, (), tuple(dict.fromkeys(excepted)), changes.catalogs)
+        # The only DDL of a revert is that of its temporary tables.
+        catalogs = () if any(it.by_transaction == end.xid for it in notes) else changes.catalogs
+        outcome = Outcome(end.xid, database, (), tuple(dict.fromkeys(excepted)), catalogs)
         return _settle(present, plan, outcome, applies, skips_conflicts)
 
 
