@@ -214,7 +214,7 @@ class Steps:
                 refused = [it for it in step.entries if isinstance(it, DeclaredDatabase) and it.name in moving]
                 kept = step.keeps_passwords.intersection(self.members.stream.logins.differing)
                 problems = {f"role {name}": "it keeps the source's password" for name in kept}
-                return RolesReply(problems | {label(it): "it has a migration" for it in refused})
+                return RolesReply(problems | {label(it): "it has a migration" for it in refused}, ledger_serial=1)
             case ReadRestores():
                 return SavedRestores(self.storage.data[agent.branch].restores)
             case SaveRestores():

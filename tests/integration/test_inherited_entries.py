@@ -226,6 +226,8 @@ def test_a_promotion_neither_locks_nor_unlocks_a_tenant(data: Data) -> None:
     before = data.sql(_STATE)
     with data.server.connect() as connection:
         keep_unclaimed_logins(connection)
+        # A major upgrade leaves out the settings of this database.
+        connection.execute("ALTER DATABASE template0 RESET ALL")
 
     declared = locked, deleted, plain
     problems = data.apply(logins(*declared), *declared, state=PROMOTED, mark=Inheritance.KEPT)

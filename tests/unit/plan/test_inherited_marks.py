@@ -70,6 +70,17 @@ def test_a_drop_is_not_repeated_because_its_entry_is_tidied(was_absent: bool) ->
     assert again.inherited == ({"database shop": Inheritance.DONE} if was_absent else {})
 
 
+def test_entries_of_an_earlier_release_are_noted_in_the_database_once_and_not_applied() -> None:
+    """Without that note, a promoted standby would drop a live database when its manifest catches up with an old entry."""
+    world = World(demo(databases=[{"name": "reports", "ensure": "absent"}]))
+    world.rounds(150)
+
+    world.reset_status(world.host, world.host.stored.status.but(ledger_serial=0))
+
+    [step] = [it for it in world.rounds(20) if isinstance(it, DeclareRoles)]
+    assert (step.entries, [it.name for it in step.in_force]) == ((), ["reports"])
+
+
 def test_a_stored_ledger_still_knows_its_entries() -> None:
     """If a release changed their digests, each restore would carry out old entries again."""
     ledger = Ledger.model_validate_json((Path(__file__).parents[2] / "compat" / "ledger" / "v1.json").read_text())

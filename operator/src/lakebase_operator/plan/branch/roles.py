@@ -73,11 +73,13 @@ def keep_roles(draft: Draft, _log: Log) -> None:
     )
     report = draft.compute(stored.primary)
     serves = report is not None and is_primary(report, stored.term) and report.quorum
-    if entries and serves and not held_by(draft, Work.USE_PRIMARY):
+    in_force = tuple(it for it in _entries(draft) if _is_in_force(draft, it, records.get(label(it))))
+    # An earlier release has carried out these entries, and has not noted them in the database.
+    lacks_ledger = bool(in_force) and not draft.status.ledger_serial
+    if (entries or lacks_ledger) and serves and not held_by(draft, Work.USE_PRIMARY):
         versions = {label(entry): _password_version(draft, entry, records.get(label(entry))) for entry in entries}
         keeping = frozenset(it.name for it in entries if _keeps_password(draft, it, records.get(label(it))))
         inherited = {label(it): mark for it in entries if (mark := _inheritance(draft, it, records.get(label(it))))}
-        in_force = tuple(it for it in _entries(draft) if _is_in_force(draft, it, records.get(label(it))))
         serial = draft.status.ledger_serial
         draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions, keeping, inherited, in_force, serial))
         # If the outcome is lost and the manifest is changed back, the old record must not pass for what PostgreSQL has.

@@ -111,7 +111,7 @@ class Ledger(BaseModel, defer_build=True):
 
 def read_ledger(connection: Connection, branch: str) -> Ledger:
     """Returns the ledger; a new one that begins in the state `branch` if the data has none."""
-    if text := read_setting(connection, _SETTING):
+    if text := _read_setting(connection):
         try:
             return Ledger.model_validate_json(text)
         except ValidationError:
@@ -121,32 +121,28 @@ def read_ledger(connection: Connection, branch: str) -> Ledger:
 
 def write_ledger(connection: Connection, ledger: Ledger) -> None:
     """Replaces the ledger, and raises its serial, if it has changed."""
-    if ledger.model_dump_json(exclude_defaults=True) != read_setting(connection, _SETTING):
+    if ledger.model_dump_json(exclude_defaults=True) != _read_setting(connection):
         ledger.serial += 1
-        write_setting(connection, _SETTING, ledger.model_dump_json(exclude_defaults=True))
+        _write_setting(connection, ledger.model_dump_json(exclude_defaults=True))
 
 
 def begin_ledger(connection: Connection) -> None:
     """Gives new data an empty ledger, which says that no entry has been carried out yet."""
-    if not read_setting(connection, _SETTING):
-        write_setting(connection, _SETTING, "{}")
+    if not _read_setting(connection):
+        _write_setting(connection, "{}")
 
 
-def read_setting(connection: Connection, name: str) -> str:
-    """Returns a setting of `template0`; empty if it has none."""
-    row = connection.execute(_READ, [name]).fetchone()
+def _read_setting(connection: Connection) -> str:
+    row = connection.execute(_READ, [_SETTING]).fetchone()
     return "" if row is None else str(row[0])
 
 
-def write_setting(connection: Connection, name: str, value: str) -> None:
-    """Changes a setting of `template0`, unless it has this value."""
-    if read_setting(connection, name) == value:
-        return
+def _write_setting(connection: Connection, value: str) -> None:
     try:
-        connection.execute(SQL("ALTER DATABASE template0 SET {} = {}").format(Identifier(*name.split(".")), value))
+        connection.execute(SQL("ALTER DATABASE template0 SET {} = {}").format(Identifier(*_SETTING.split(".")), value))
     except psycopg.errors.InvalidCatalogName:
         # Imported data may lack it. That is as safe as the data of a release without a ledger.
-        _log.warning("%s is not recorded, since there is no database template0", name)
+        _log.warning("%s is not recorded, since there is no database template0", _SETTING)
 
 
 def _drops(entry: Entry) -> tuple[str, ...]:

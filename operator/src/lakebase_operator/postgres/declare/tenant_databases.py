@@ -12,7 +12,6 @@ from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.plan.roles_model import LIMIT_REACHED, NAME_TAKEN, Tenant, TenantLogins
 from lakebase_operator.postgres.connection import Connection
-from lakebase_operator.postgres.declare.ledger import read_setting, write_setting
 from lakebase_operator.postgres.scram_verifiers import set_password
 
 _log = logging.getLogger("lakebase.operator")
@@ -28,8 +27,12 @@ WHERE pg_get_userbyid(roleid) = %s AND admin_option AND NOT admin.rolsuper
 """
 _DATABASE = "SELECT pg_get_userbyid(datdba), datacl IS NULL FROM pg_database WHERE datname = %s"
 _LOGIN = "SELECT rolcanlogin, rolpassword IS NOT NULL FROM pg_authid WHERE rolname = %s"
-_UNCLAIMED = "lakebase.unclaimed_tenants"
-"""The setting of `template0` with the owners that came with a promotion, and whose Database this lakebase has not seen yet."""
+# The owners that came with a promotion, and whose Database this lakebase has not seen yet, are JSON in a setting of the operator's
+# role. `pg_upgrade` would leave out a setting of `template0`, and a tenant could hold a lock on a setting of its own role.
+_UNCLAIMED = """
+SELECT option_value FROM pg_roles, pg_options_to_table(rolconfig)
+WHERE rolname = session_user AND option_name = 'lakebase.unclaimed_tenants'
+"""
 _END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = %s"
 # A tenant can lock its own role, with ALTER ROLE in an open transaction. The other tenants wait for that long.
 _SHORT_WAIT = "SET LOCAL lock_timeout = '2s'"
@@ -58,7 +61,7 @@ def ensure_tenant(
     holders, database = holders_of_roles(connection), connection.execute(_DATABASE, [tenant.name]).fetchone()
     can_log_in, has_password = connection.execute(_LOGIN, [tenant.name]).fetchone() or (False, False)
     if holders.get(tenant.name) == tenant.holder and tenant.name in (unclaimed := _unclaimed(connection)):
-        write_setting(connection, _UNCLAIMED, json.dumps(sorted(unclaimed - {tenant.name})))
+        _note_unclaimed(connection, unclaimed - {tenant.name})
     if continues and not (database and can_log_in and has_password):
         raise psycopg.Error(
             "the data of the promotion came without its database or its login: to get them, delete the Database and declare it "
@@ -95,7 +98,7 @@ def ensure_tenant(
 def keep_unclaimed_logins(connection: Connection) -> None:
     """For a promotion: all tenants keep their logins until their Database has been declared here, and is deleted."""
     if holders := holders_of_roles(connection):
-        write_setting(connection, _UNCLAIMED, json.dumps(sorted(holders)))
+        _note_unclaimed(connection, set(holders))
 
 
 def end_other_logins(logins: TenantLogins, connection: Connection) -> None:
@@ -146,7 +149,13 @@ def refuse_if_tenant(connection: Connection, role: str) -> None:
 
 
 def _unclaimed(connection: Connection) -> set[str]:
-    return set(json.loads(read_setting(connection, _UNCLAIMED) or "[]"))
+    row = connection.execute(_UNCLAIMED).fetchone()
+    return set() if row is None else set(json.loads(str(row[0])))
+
+
+def _note_unclaimed(connection: Connection, owners: set[str]) -> None:
+    value = SQL("= {}").format(json.dumps(sorted(owners))) if owners else SQL("TO DEFAULT")
+    connection.execute(SQL("ALTER ROLE SESSION_USER SET lakebase.unclaimed_tenants {}").format(value))
 
 
 def _check_free(connection: Connection, tenant: Tenant, holders: dict[str, str], *, has_database: bool) -> None:
