@@ -165,6 +165,11 @@ def run_mistake(side: Side, *statements: str) -> str:
         return commit(connection, *statements)
 
 
+def quoted_statements(output: str) -> list[str]:
+    """Returns the statements that clean up, which `recover` names inside its sentences."""
+    return re.findall(r"`(DROP .*)`", output)
+
+
 @pytest.mark.promise("The statements that `recover` prints put a dropped table back as it was")
 def test_printed_statements_restore_what_stock_postgresql_has(lakebase: LocalLakebase, stock: StockServer) -> None:
     """The table's owner pastes them. Neither a subscriber nor a slot's consumer gets a row of the copy.
@@ -187,15 +192,13 @@ def test_printed_statements_restore_what_stock_postgresql_has(lakebase: LocalLak
             changes = "SELECT data FROM pg_logical_slot_peek_changes('decoded', NULL, NULL) WHERE data LIKE 'table%'"
             assert rows(connection, changes) == []
             connection.execute("SELECT pg_drop_replication_slot('decoded')")
-        as_app, _, rest = result.stdout.partition(
-            "Not included, because function public.gone() does not exist:\n  CREATE"
-        )
-        assert "run as app:" in as_app
-        assert "are not recovered: view public.totals.\n" in rest
+        assert "run as app:" in result.stdout
+        assert "Not included, because function public.gone() does not exist:\n-- CREATE TRIGGER lost" in result.stdout
+        assert "are not recovered: view public.totals.\n" in result.stdout
         assert "FOR ALL TABLES: everything." in result.stderr
         assert result.stdout.replace("\n", "").isprintable()
-        ours.paste(as_app, "app")
-        ours.paste(rest.partition("Finally")[2])
+        ours.paste(result.stdout, "app")
+        ours.run(*quoted_statements(result.stdout))
         assert ours.definitions() == judge.definitions()
         for side in (ours, judge):
             side.run("""INSERT INTO invoices (year, "user", note) VALUES (2026, 1, 'new')""")
@@ -207,6 +210,7 @@ def test_printed_statements_fit_what_has_changed_since(lakebase: LocalLakebase, 
     """The table's schema is gone, and so is a row that it refers to. Later, a partition that still exists is recovered.
 
     The second copy is read from the page server, so it also shows that the rows of the first one were durable.
+    Regression: a statement that dropped the copy was among the indented lines, so pasting them left neither table.
     """
     commit(
         app,
@@ -219,18 +223,30 @@ def test_printed_statements_fit_what_has_changed_since(lakebase: LocalLakebase, 
     xid, ours = commit(app, "DROP SCHEMA sales CASCADE; DELETE FROM payers WHERE id = 2"), in_lakebase(lakebase, "app")
 
     told = stored(lakebase).command("recover", "--table=sales.bills", "--before", xid).stdout
-    ours.paste(re.sub(r"Not included, because .* Key \(id\)=\(2\) is not present .*:\n.*", "", told))
+    ours.paste(told, ignores_errors=True)
     xid = commit(app, "INSERT INTO sales.bills VALUES (3)")
     again = stored(lakebase).command("recover", "--table=sales.part", "--before", xid).stdout
 
+    # Pasted too early, the lines change neither table. Once the original is gone, they put the copy in its place.
+    ours.paste(again, ignores_errors=True)
+    assert rows(app, f"TABLE recovered_{xid}.part ORDER BY id") == [(1,), (2,)]
+    assert rows(app, "TABLE sales.bills ORDER BY id") == [(1,), (2,), (3,)]
+    app.execute("BEGIN")
+    drop_copy, drop_schema = quoted_statements(again)
+    app.execute(drop_copy.encode())
+    assert rows(app, f"SELECT relname FROM pg_class WHERE relnamespace = 'recovered_{xid}'::regnamespace") == []
+    app.execute("ROLLBACK; DROP TABLE sales.part CASCADE")
+    ours.paste(again)
+    ours.run(drop_schema)
+
+    assert rows(app, "TABLE sales.bills ORDER BY id") == [(1,), (2,)]
     assert "run as a superuser:" in told
+    assert re.search(r"Not included, because .* Key \(id\)=\(2\) is not present .*:\n-- ALTER TABLE sales.bills", told)
     assert again.startswith(
         f"recovered_{xid}.part has the 2 rows of sales.part. Its owner is app, and it has no grants.\n"
     )
     assert "\nsales.part still exists." in again
     assert "\n  ALTER TABLE public.reminders ADD CONSTRAINT" in again
-    ours.paste(again.partition("To replace")[0] + again.partition("Finally")[2])
-    assert rows(app, "TABLE sales.bills ORDER BY id") == [(1,), (2,), (3,)]
     commit(app, "DROP SCHEMA sales CASCADE")
 
 
@@ -250,7 +266,7 @@ def test_dropped_database_comes_back_under_a_new_name(lakebase: LocalLakebase, s
     """A check sees that only superusers could connect while the rows were loaded.
 
     Regressions: the database's own settings, or a function that depends on the search_path, stopped the load. Unlogged tables
-    were empty without a word.
+    were empty without a word. Where the name was taken, the printed statements changed the database that had it.
     """
     schema = """
         CREATE FUNCTION is_closed() RETURNS bool
@@ -262,12 +278,21 @@ def test_dropped_database_comes_back_under_a_new_name(lakebase: LocalLakebase, s
     """
     with twins(lakebase, stock, "shop", schema) as (ours, judge):
         with superuser(lakebase) as connection:
+            connection.execute("ALTER DATABASE shop ALLOW_CONNECTIONS false")
             moment = str(value(connection, "SELECT pg_current_wal_insert_lsn()::text"))
             connection.execute("DROP DATABASE shop")
 
         refusal = lakebase.command("recover", "--database", "shop", "--at", moment, check=False).stderr
         told = stored(lakebase).command("recover", "--database", "shop", "--at", moment, "--trust-owners").stdout
-        in_lakebase(lakebase).paste(told)
+        server, is_open = in_lakebase(lakebase), "SELECT datallowconn FROM pg_database WHERE datname = 'shop'"
+        with server.connect() as connection:
+            connection.execute("CREATE DATABASE shop STRATEGY file_copy")
+            server.paste(told, ignores_errors=True)
+            assert value(connection, is_open)
+            connection.execute("DROP DATABASE shop")
+            server.paste(told)
+            assert not value(connection, is_open)
+            connection.execute("ALTER DATABASE shop ALLOW_CONNECTIONS true")
 
         assert "--trust-owners" in refusal
         assert "no history: public.cache.\n" in told
@@ -359,8 +384,8 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
         assert reads == (0 if is_by_wal else 10)
 
 
-SEEDS_IN_CI = {drawn_mistakes.pagila: (6,), drawn_mistakes.generated: (1, 4)}
-"""Together they have every feature of the generated schemas, and every kind of mistake in those."""
+SEEDS_IN_CI = {drawn_mistakes.pagila: (6,), drawn_mistakes.generated: (4,)}
+"""The first has a subscriber and a TRUNCATE. The second changes keys, and needs the application's search_path."""
 
 
 @pytest.mark.promise("A revert takes back one transaction, and keeps all others")
@@ -368,9 +393,9 @@ SEEDS_IN_CI = {drawn_mistakes.pagila: (6,), drawn_mistakes.generated: (1, 4)}
 @pytest.mark.parametrize(
     ("draw", "seed"),
     [
-        pytest.param(draw, seed, marks=() if seed in fixed else pytest.mark.soak)
-        for draw, fixed in SEEDS_IN_CI.items()
-        for seed in sorted({*fixed, *range(8 * len(fixed))})
+        pytest.param(draw, seed, marks=() if seed in SEEDS_IN_CI[draw] else pytest.mark.soak)
+        for draw, seeds in ((drawn_mistakes.pagila, 8), (drawn_mistakes.generated, 16))
+        for seed in range(seeds)
     ],
 )
 def test_undoing_in_a_drawn_schema_leaves_what_stock_postgresql_has(
@@ -447,6 +472,8 @@ def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_
         for sentence, statements in re.findall(r"^(.*):\n((?:  .*;\n)+)", shown, re.MULTILINE):
             as_role = "--superuser" if "superuser" in sentence else ""
             typed(f"lakebase psql {as_role} -- -v ON_ERROR_STOP=1 <<'END'\n{statements}END", tmp_path)
+        for statement in quoted_statements(shown):
+            in_lakebase(lakebase, "app").run(statement)
 
     assert rows(app, "SELECT id FROM orders WHERE status <> 'paid' ORDER BY id") == [(7,), (12,)]
     assert number(app, "SELECT count(*) FROM invoices") == 5120

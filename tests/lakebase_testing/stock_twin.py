@@ -76,12 +76,12 @@ class Side:
         dump = re.sub(r" LOCALE_PROVIDER = \w+| \w*LOCALE = '.*?'", "", dump)
         return [*(it for it in dump.splitlines() if it and not re.match(r"--|\\(un)?restrict", it)), *sorted(positions)]
 
-    def paste(self, text: str, role: str = "postgres") -> None:
-        """Runs the indented lines of a command's output in psql, and fails at the first error."""
+    def paste(self, text: str, role: str = "postgres", *, ignores_errors: bool = False) -> None:
+        """Runs the indented lines of a command's output in psql. Fails at the first error, or goes on as a terminal does."""
         statements = [line for line in text.split("\n") if line.startswith("  ")]
         assert statements, text
         script = "\n".join([f"SET SESSION AUTHORIZATION {role};", *statements])
-        self._program("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", script=script)
+        self._program("psql", "--no-psqlrc", f"--set=ON_ERROR_STOP={not ignores_errors}", script=script)
 
     def _program(self, program: str, *arguments: str, script: str = "") -> str:
         options = " ".join(f"-c {name}={value}" for name, value in _SETTINGS.items())

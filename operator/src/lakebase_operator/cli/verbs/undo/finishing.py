@@ -181,7 +181,11 @@ class Finishing:
     shares_schema: bool
 
     def lines(self, tried: Mapping[int, str]) -> Iterator[str]:
-        """Yields sentences and indented statements. tried: the error of each foreign key that was added to the copy, or ""."""
+        """Yields sentences and statements. tried: the error of each foreign key that was added to the copy, or "".
+
+        Users paste all indented lines at once, so those are one block that only puts the copy in place. A statement that would
+        fail is a comment, and one that drops something stands inside a sentence.
+        """
         together: list[str] = []
         keys: list[str] = []
         blocked: list[str] = []
@@ -190,26 +194,29 @@ class Finishing:
             statements = part.statements[1:] if error == "" else part.statements
             reasons = [f"{readable(need)} does not exist" for need in part.needs if need in self.missing]
             if statements and (reason := ", and ".join(reasons) or error):
-                blocked += [f"Not included, because {printable(reason.encode())}:", *_indented(statements)]
+                blocked.append(f"Not included, because {printable(reason.encode())}:")
+                blocked += [f"-- {pasteable(it)};" for it in statements]
             else:
                 (together if part.foreign_key is None else keys).extend(statements)
         if self.taken:
             exist = "exists" if len(self.taken) == 1 else "exist"
-            yield f"{names_text(self.taken)} still {exist}. If you only need rows from the copy, drop it afterwards:"
-            yield from _indented([self.removal])
-            yield f"To replace {self.original} with the copy instead, first drop what still exists. Then run as {self.runner}:"
+            yield f"{names_text(self.taken)} still {exist}. The copy has none of the changes made since that moment."
+            yield f"If you only need rows from the copy, take them, and then drop the copy with `{pasteable(self.removal)}`."
+            yield (
+                f"To replace {self.original} with the copy instead, save the newer rows that you need, "
+                f"and drop what still exists. Then run as {self.runner}:"
+            )
         else:
             yield f"To put it in the place of {self.original}, run as {self.runner}:"
         # Rows that were written since may violate a foreign key. That must not roll back the rest.
-        yield from _indented(["BEGIN", *together, "COMMIT", *keys])
+        yield from (f"  {pasteable(it)};" for it in ("BEGIN", *together, "COMMIT", *keys))
         yield from blocked
         if self.dependents:
             yield f"These objects depended on the table, and are not recovered: {', '.join(self.dependents)}."
         if self.shares_schema:
             yield f"The schema {self.schema} has other tables, too, so it cannot be dropped yet."
         else:
-            yield "Finally, a superuser can drop the empty schema:"
-            yield from _indented([f"DROP SCHEMA {self.schema}"])
+            yield f"Finally, a superuser can drop the empty schema with `DROP SCHEMA {self.schema}`."
 
 
 def read_finishing(past: Session, live: Session, tables: Sequence[Table], schema: str) -> Finishing:
@@ -255,7 +262,3 @@ def read_finishing(past: Session, live: Session, tables: Sequence[Table], schema
 
 def _array(texts: Iterable[str]) -> str:
     return f"ARRAY[{', '.join(map(literal, texts))}]::text[]"
-
-
-def _indented(statements: Iterable[str]) -> list[str]:
-    return [f"  {pasteable(statement)};" for statement in statements]

@@ -122,12 +122,14 @@ def _finishing(live: Session, original: _Original, database: str, name: str) -> 
         yield f"The database {database} exists. To replace it with the copy, rename it first. Then run as a superuser:"
     else:
         yield f"To put it in the place of {database}, close all sessions in the copy, and run as a superuser:"
-    changes = [f"{identifier(name)} RENAME TO {identifier(database)}"]
+    changes: list[str] = []
     if original.is_template:
-        changes.append(f"{identifier(database)} IS_TEMPLATE true")
+        changes.append("IS_TEMPLATE true")
     if not original.allows_connections:
-        changes.append(f"{identifier(database)} ALLOW_CONNECTIONS false")
-    yield from (f"  {pasteable(f'ALTER DATABASE {change}')};" for change in changes)
+        changes.append("ALLOW_CONNECTIONS false")
+    # The renaming comes last, so that no statement changes another database that still has the name.
+    changes.append(f"RENAME TO {identifier(database)}")
+    yield from (f"  {pasteable(f'ALTER DATABASE {identifier(name)} {change}')};" for change in changes)
 
 
 def _load(then: PrimaryShell, now: PrimaryShell, live: Session, database: str, settings: str) -> None:
