@@ -176,7 +176,7 @@ def test_later_writer_of_equal_values_is_a_conflict(lakebase: LocalLakebase, app
 
     Regression: rows were known only by their text, so the meant UPDATE of one row was undone with the wrong one of all rows.
     """
-    tables = ("keyed", "keyless", "reinserted", "vacuumed", "clustered", "altered", "reloaded")
+    tables = ("keyed", "keyless", "reinserted", "vacuumed", "clustered", "altered", "migrated", "reloaded")
     for table in tables:
         key = "" if table == "keyless" else "PRIMARY KEY"
         commit(
@@ -195,15 +195,19 @@ def test_later_writer_of_equal_values_is_a_conflict(lakebase: LocalLakebase, app
         "DELETE FROM reinserted WHERE id = 2; INSERT INTO reinserted VALUES (2, 'cancelled')",
         "TRUNCATE reloaded; INSERT INTO reloaded SELECT generate_series(1, 3), 'cancelled'",
     )
-    second = commit(app, "UPDATE keyed SET v = 'worse'; DELETE FROM keyless; UPDATE altered SET v = 'worse'")
+    second = commit(
+        app,
+        "UPDATE keyed SET v = CASE id WHEN 3 THEN v ELSE 'worse' END; DELETE FROM keyless; UPDATE altered SET v = 'worse'",
+    )
     stored(lakebase).command("revert", second, "--apply")
     app.execute("VACUUM (FULL, FREEZE) vacuumed, keyless")
     app.execute("CLUSTER clustered USING clustered_pkey")
     commit(app, "ALTER TABLE altered ALTER v TYPE text USING v || ''")
+    commit(app, "UPDATE migrated SET v = 'cancelled'; ALTER TABLE migrated ALTER v TYPE text USING v || ''")
 
     told = stored(lakebase).command("revert", wrong, "--apply", "--skip-conflicts", "--json").stdout
 
-    meant = {table: [1, 2, 3] if table == "reloaded" else [2] for table in tables}
+    meant = {table: [1, 2, 3] if table in ("migrated", "reloaded") else [2] for table in tables}
     assert {it: value(app, f"SELECT array_agg(id ORDER BY id) FROM {it} WHERE v <> 'paid'") for it in tables} == meant
     assert value(app, "SELECT array_agg(id ORDER BY id) FROM keyless") == [1, 1, 2, 2, 3]
     assert conflicts_of(told) == {
@@ -365,11 +369,20 @@ INSERT INTO t VALUES ('back')
 
 
 def test_notes_of_an_earlier_release_are_honoured_in_any_encoding(lakebase: LocalLakebase) -> None:
-    """The row that the earlier run restored is not doubled. Regression: a byte that is not UTF-8 failed the revert."""
+    """The row that the earlier run restored is not doubled. A setting of the database that is no longer valid is ignored.
+
+    Regression: a byte that is not UTF-8 failed the revert.
+    """
     with superuser(lakebase) as admin:
         admin.execute("CREATE DATABASE latin ENCODING 'SQL_ASCII' LOCALE 'C' LOCALE_PROVIDER libc TEMPLATE template0")
     with superuser(lakebase, "latin") as latin:
         latin.execute("SET client_encoding = 'UTF8'")
+        commit(
+            latin,
+            "CREATE TEXT SEARCH CONFIGURATION own (COPY = english)",
+            "ALTER DATABASE latin SET default_text_search_config = own",
+        )
+        commit(latin, "DROP TEXT SEARCH CONFIGURATION own")
         commit(latin, "CREATE TABLE t (v text); INSERT INTO t VALUES ('back'), (E'\\xe9')")
         commit(latin, "CREATE TABLE u (v text); INSERT INTO u VALUES (E'\\xe8')")
         xid, oid = commit(latin, "DELETE FROM t; UPDATE u SET v = 'x'"), number(latin, "SELECT 't'::regclass::oid")

@@ -30,6 +30,12 @@ WHERE datname = current_database() AND CASE creator
   WHEN 'pg_database_owner'::regrole THEN NOT pg_has_role(datdba, {role}, 'MEMBER')
   ELSE NOT pg_has_role(creator, {role}, 'MEMBER') END
 """
+# A login ignores an invalid value, too. A setting that needs privileges belongs to a library, and not to the application.
+_SET = """
+BEGIN PERFORM pg_catalog.set_config({name}, {value}, false);
+EXCEPTION WHEN insufficient_privilege OR invalid_parameter_value OR invalid_name OR undefined_object OR cant_change_runtime_param
+THEN NULL; END;
+"""
 _PATH_ELEMENT = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')
 
 
@@ -40,7 +46,7 @@ class _Setting:
 
 
 def application_settings(superuser: Session, role: str, *, trusts_owners: bool) -> str:
-    """Returns the statements that give a session the settings of a role's own logins. role: an expression for its OID.
+    """Returns the statement that gives a session the settings of a role's own logins. role: an expression for its OID.
 
     A function that another role has put on the path would run with this role's rights. So the path has only schemas in which no
     such role can create objects, unless the user trusts the owners.
@@ -52,10 +58,11 @@ def application_settings(superuser: Session, role: str, *, trusts_owners: bool) 
     names = ", ".join(literal(user if it == "$user" else it) for it in _schemas(settings["search_path"]))
     schemas = superuser.texts(f"SELECT unnest(ARRAY[{names}]::name[])")
     path = (identifier(it) for it in schemas if it not in unsafe and it not in ("", "pg_catalog", "pg_temp", "$user"))
-    settings["search_path"] = ", ".join(["pg_catalog", *path, "pg_temp"])
-    calls = (f"pg_catalog.set_config({literal(name)}, {literal(value)}, false)" for name, value in settings.items())
-    # It prints nothing.
-    return "; ".join(f"SELECT WHERE {call} IS NULL" for call in calls)
+    # The path comes first, since it finds the text search configuration.
+    del settings["search_path"]
+    settings = {"search_path": ", ".join(["pg_catalog", *path, "pg_temp"]), **settings}
+    blocks = (_SET.format(name=literal(name), value=literal(value)) for name, value in settings.items())
+    return "DO " + literal(f"BEGIN {''.join(blocks)} END")
 
 
 def _schemas(path: str) -> list[str]:

@@ -151,6 +151,8 @@ def take_back(
         if earlier:
             person.remark(f"transaction {earlier} already reverted some of the rows: this run covers only the others")
         reverts = {(it.relation, xid): parse_lsn(it.commit_lsn) for it in notes for xid in it.writers}
+        standing = (it for it in notes if latest_note(notes, it.transaction, it.relation) is it)
+        reverts |= {(it.relation, it.transaction): parse_lsn(it.commit_lsn) for it in standing}
         Tracer(person, timeline, superuser, live, reverts, seconds).trace(plan)
         # The only DDL of a revert is that of its temporary tables.
         catalogs = () if any(it.by_transaction == end.xid for it in notes) else changes.catalogs

@@ -48,7 +48,10 @@ def sequence_statements(superuser: Session, live: Session, plan: Sequence[Steps]
                 furthest[it.sequence, sign] = max(int(number), furthest.get((it.sequence, sign), int(number)))
     statements: list[str] = []
     for (sequence, sign), number in sorted(furthest.items()):
-        if superuser.holds(f"SELECT {sign} * last_value::numeric + is_called::int <= {number} FROM {sequence}"):
+        # The superuser must not read by a name, which the owner could give to a view. After a restart the value is null.
+        if not superuser.holds(
+            f"{sign} * pg_sequence_last_value(to_regclass({literal(sequence)}))::numeric >= {number}"
+        ):
             name, further = literal(shown(sequence)), "greatest" if sign > 0 else "least"
             statements.append(pasteable(f"SELECT setval({name}, {further}({sign * number}, nextval({name})));"))
     return statements

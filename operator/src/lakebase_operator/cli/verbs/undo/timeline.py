@@ -6,11 +6,16 @@ from dataclasses import dataclass
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.history import search
+from lakebase_operator.cli.verbs.past_wal import PastWal
+from lakebase_operator.cli.verbs.undo.written import blocks_in_log
 from lakebase_operator.platform.history.catalog import Catalog
 from lakebase_operator.platform.history.servers import End, Servers
 from lakebase_operator.platform.history.table_files import changed_parts, read_parts
 from lakebase_operator.platform.history.xid_and_restore_point import find_commit
 from lakebase_operator.user_messages import CommandFailed
+
+_WAL_BYTES_MAX = 1 << 40
+"""A rewrite with more WAL is not read to its start, and counts as a writer of its rows."""
 
 
 @dataclass(frozen=True)
@@ -42,13 +47,29 @@ class Timeline:
 
     def has_rewritten(self, end: End, database: int, table: int) -> bool:
         """Whether a transaction copied a table's rows to a new file. TRUNCATE does not. Raises: CommandFailed."""
+        return bool(self._rewritten_files(end, database, table))
 
-        async def ask(servers: Servers) -> bool:
+    def has_only_rewritten(self, end: End, database: int, table: int) -> bool:
+        """Whether a transaction rewrote a table, and its WAL shows that it updated and deleted no row there.
+
+        Raises: CommandFailed, or Unreadable if the WAL is gone.
+        """
+        if not (files := self._rewritten_files(end, database, table)):
+            return False
+        with self.holder(end.lsn).primary_shell() as shell, PastWal(shell) as wal:
+            blocks = blocks_in_log(wal, end, database, _WAL_BYTES_MAX, with_inserts=False)
+        return blocks is not None and files.isdisjoint(blocks)
+
+    def _rewritten_files(self, end: End, database: int, table: int) -> set[int]:
+        """Returns the table's files before and after the transaction; none unless that rewrote the table."""
+
+        async def ask(servers: Servers) -> set[int]:
             for name in servers.names:
                 await servers.extent(name)
             catalog = Catalog(servers, database, end.lsn)
             before, after = [await read_parts(catalog, table, visible) for visible in (catalog.before, catalog.after)]
-            return (await changed_parts(catalog, table, before, after)).get(table) == "rewrote"
+            is_rewritten = (await changed_parts(catalog, table, before, after)).get(table) == "rewrote"
+            return {before[table].file, after[table].file} if is_rewritten else set()
 
         return search(self.holder(end.lsn).page_servers, ask)
 

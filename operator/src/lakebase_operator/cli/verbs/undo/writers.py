@@ -11,9 +11,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.verbs.past_wal import Unreadable
 from lakebase_operator.cli.verbs.undo.changes import adopt_labels, open_reader
 from lakebase_operator.cli.verbs.undo.past import past_branches
-from lakebase_operator.cli.verbs.undo.sessions import copy_rows
+from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
 from lakebase_operator.cli.verbs.undo.steps import Steps, equal, linear_joins, numbered
 from lakebase_operator.cli.verbs.undo.timeline import Timeline
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, written
@@ -41,7 +42,10 @@ class Tracer:
     superuser: Session
     live: Session
     reverts: Mapping[tuple[int, int], int]
-    """By the table and an ID with which a revert wrote to it, the position of the transaction that it took back."""
+    """By the table and an ID with which a revert wrote to it, the position of the transaction that it took back.
+
+    That transaction's own ID is there too, for the rows that it overwrote with equal values, which the revert has left alone.
+    """
     seconds: float
     """To wait for a branch."""
 
@@ -90,8 +94,14 @@ class Tracer:
         ):
             (database,) = self.superuser.run("SELECT oid FROM pg_database WHERE datname = current_database()")
             for xid, end in sorted(self.timeline.ends(others).items(), key=lambda it: (it[1].lsn, it[0]))[:1]:
-                if self.timeline.has_rewritten(end, int(database), oid):
-                    carriers[xid] = end.lsn
+                try:
+                    if self.timeline.has_only_rewritten(end, int(database), oid):
+                        carriers[xid] = end.lsn
+                except Unreadable as error:
+                    self.person.remark(
+                        f"transaction {end.xid} rewrote {readable(steps.table.name)}, and counts as the writer of its rows, "
+                        f"because its WAL cannot be read: {error}"
+                    )
         if values := ", ".join(f"({oid}, '{xid}', {lsn})" for xid, lsn in carriers.items()):
             self.live.run(f"""
                 INSERT INTO pg_temp.carriers

@@ -19,10 +19,12 @@ _PARTS = 8
 _TAKEN = ("23505", "23P01")
 """`unique_violation` and `exclusion_violation`, which another order of the rows may avoid."""
 # `statement` takes the places of some steps. It returns how many rows it has written exactly, and its transaction's ID.
+# The plans that are turned off would read the whole table, spill the wide steps to disk, or change the order of the rows.
 _ATTEMPT = f"""
 CREATE FUNCTION pg_temp.attempt(
   statement text, places tid[], splits bool, OUT step tid, OUT writer text, OUT code text, OUT message text
-) RETURNS SETOF record LANGUAGE plpgsql STRICT AS $$
+) RETURNS SETOF record LANGUAGE plpgsql STRICT
+SET enable_hashjoin = off SET enable_mergejoin = off SET enable_seqscan = off SET enable_material = off AS $$
 DECLARE exact int8; size int := (cardinality(places) + {_PARTS - 1}) / {_PARTS};
 BEGIN
   BEGIN
@@ -84,10 +86,6 @@ def carry_out(live: Confined, steps: Steps, *, reinserts: bool) -> Written:
 
     identities = [column.name for column in steps.table.columns if column.is_identity]
     is_update, keeps_identity = "s.was IS NOT NULL AND s.became IS NOT NULL", _same("(s.old)", "(s.new)", identities)
-    # Other plans would read the whole table, spill the wide steps to disk, or change the order of the rows.
-    live.run(
-        "SET enable_hashjoin = off; SET enable_mergejoin = off; SET enable_seqscan = off; SET enable_material = off"
-    )
     # In this order, a unique value is given up before another row takes it.
     failures = attempt(delete, "NOT s.is_in_place AND s.was IS NULL")
     stuck = attempt(update, f"{is_update} AND {keeps_identity}", splits=False)
@@ -104,7 +102,6 @@ def carry_out(live: Confined, steps: Steps, *, reinserts: bool) -> Written:
         written.has_reinserted = True
         failures += attempt(delete, renewed) or attempt(insert, renewed)
     failures += attempt(insert, "NOT s.is_in_place AND s.became IS NULL")
-    live.run("RESET enable_hashjoin; RESET enable_mergejoin; RESET enable_seqscan; RESET enable_material")
     written.refusals = [Refusal(steps, from_hex(it.message), it.ids) for it in failures]
     return written
 

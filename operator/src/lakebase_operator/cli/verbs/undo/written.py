@@ -41,7 +41,9 @@ def written_blocks(
     return {file: None if file in moved else numbers for file, numbers in blocks.items()}
 
 
-def blocks_in_log(wal: PastWal, end: End, database: int, bytes_max: int) -> dict[int, set[int]] | None:
+def blocks_in_log(
+    wal: PastWal, end: End, database: int, bytes_max: int, *, with_inserts: bool = True
+) -> dict[int, set[int]] | None:
     """Reads back from the commit to a moment at which the transaction had no ID yet."""
     # Most transactions have one ID. Subtransactions have others, and the record of COMMIT PREPARED has none.
     for only_xid in (end.xid, None):
@@ -56,7 +58,7 @@ def blocks_in_log(wal: PastWal, end: End, database: int, bytes_max: int) -> dict
     blocks, own = defaultdict[int, set[int]](set), {end.xid, *commits[0].subtransactions}
     for stretch in chain([last], stretches):
         for write in stretch.writes():
-            if write.xid in own:
+            if write.xid in own and (with_inserts or write.kind != "inserted"):
                 blocks[write.file].add(write.block)
         if (count := sum(map(len, blocks.values()))) > _BLOCKS_MAX:
             break
