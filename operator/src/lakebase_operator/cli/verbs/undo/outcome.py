@@ -97,7 +97,9 @@ def outcome_text(outcome: Outcome, command: str, *, applies: bool) -> str:
         again = f"{command} {outcome.reverted_by}"
         lines.append(f"The revert was committed as transaction {outcome.reverted_by}. To undo it, run `{again}`.")
         if outcome.conflicts:
-            lines.append("Correct the skipped rows by hand, or remove what is in their way and run the command again.")
+            lines.append(
+                "Correct the skipped rows by hand. If only other rows are in the way, move those and run this again."
+            )
     elif not applies and any(table.rows for table in outcome.tables):
         lines.append(f"Nothing was changed. To revert, add --apply{' --skip-conflicts' * bool(outcome.conflicts)}.")
     elif not applies:
