@@ -185,6 +185,82 @@ def test_each_change_that_restarts_a_member_waits_also_if_it_arrives_with_the_wi
     assert state(world).waiting == ()
 
 
+@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
+@pytest.mark.parametrize(("quick_ends", "start_problem"), [(1, ""), (0, "Unschedulable: no node has room")])
+@pytest.mark.parametrize(
+    ("role", "is_available", "cure"),
+    [
+        (Role.PAGE_SERVER, True, "pageServers.resources"),
+        (Role.SAFEKEEPER, True, "safekeepers.resources"),
+        (Role.POOLER, True, "pooler.resources"),
+        (Role.COMPUTE, False, "compute.walSize"),
+        (Role.COMPUTE, True, ""),
+    ],
+)
+def test_the_sizes_of_a_role_do_not_wait_while_a_member_of_it_cannot_start(
+    role: Role, is_available: bool, cure: str, quick_ends: int, start_problem: str
+) -> None:
+    """Regression: a page server with too little memory stayed down until the window. A replica restarts no primary."""
+    world = serving(maintenance=WINDOW, pooler={})
+    world.declare(page_servers=_LIMIT, safekeepers=_LIMIT, pooler=_LIMIT, compute={"replicas": 1, "walSize": "3Gi"})
+    world.declare(**RESTARTING["max_connections"])
+    world.rounds(3)
+    observed = look(world) if is_available else with_status(look(world), conditions=())
+    name = max(name for name, member in observed.members.items() if member.role is role)
+    down = replace(observed.members[name], running=not quick_ends, quick_ends=quick_ends, start_problem=start_problem)
+
+    status = plan(world.cluster, replace(observed, members={**observed.members, name: down})).status
+
+    assert status.maintenance is not None
+    assert set(state(world).waiting) - set(status.maintenance.waiting) == {cure} - {""}
+    assert status.maintenance.rollout is None, "a rollout would take the other changes along"
+    assert status.not_in_force or not cure
+
+
+def test_more_disk_for_safekeepers_does_not_wait_and_the_other_disks_come_with_a_restart_for_now() -> None:
+    """Only the safekeepers' volumes grow without a restart."""
+    world = serving(maintenance=WINDOW)
+    larger = {"compute": {"replicas": 1, "walSize": "3Gi"}, **RESTARTING["pageServers.cache"]}
+    world.declare(safekeepers={"storage": {"size": "100Gi"}}, **larger)
+
+    assert (restarted(world.rounds(5)), state(world).waiting) == (set(), ("compute.walSize", "pageServers.cache"))
+    assert in_force(world.cluster, state(world).held).spec.safekeepers.storage.size == 100 << 30
+    world.ask(RequestKind.RESTART, NOW)
+    world.rounds(2)
+    assert in_force(world.cluster, state(world).held).spec == world.cluster.spec
+
+
+def loads_pgaudit(world: World) -> set[bool]:
+    """For each compute, whether its settings name the library."""
+    return {"pgaudit" in world.members.manifests[it].files["compute.toml"] for it in world.agents}
+
+
+def test_pgaudit_that_is_declared_absent_is_loaded_only_in_the_window() -> None:
+    """Regression: such an entry loads the library too, and restarted PostgreSQL at once."""
+    world = serving(maintenance=WINDOW, databases=shop("pg_stat_statements"))
+    extensions = [{"name": "pg_stat_statements"}, {"name": "pgaudit", "ensure": "absent"}]
+
+    world.declare(databases=[{"name": "shop", "owner": "app", "extensions": extensions}])
+
+    assert (restarted(world.rounds(8)), state(world).waiting) == (set(), ("the extension pgaudit",))
+    world.now += HOUR_MS
+    world.until("loaded", lambda: loads_pgaudit(world) == {True})
+
+
+def test_pgaudit_of_a_dropped_database_is_unloaded_only_in_the_window() -> None:
+    """Regression: a library that only the status kept loaded was not held."""
+    world = serving(databases=shop("pgaudit"))
+    world.declare(databases=shop("vector"))
+    world.converge()
+
+    world.declare(maintenance=WINDOW, databases=[{"name": "shop", "owner": "app", "ensure": "absent"}])
+
+    assert (restarted(world.rounds(12)), world.status.audited_databases) == (set(), None)
+    assert state(world).waiting == ("the extension pgaudit",)
+    world.now += HOUR_MS
+    world.until("unloaded", lambda: loads_pgaudit(world) == {False})
+
+
 def test_a_change_of_a_paused_lakebase_waits_for_a_window_that_is_declared_later() -> None:
     """No member has got the change yet."""
     world = serving()

@@ -24,7 +24,7 @@ from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.roles import DeclaredDatabase, Ensure
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import ObservedFleet
-from lakebase_operator.resources.preloads import LIBRARIES, added_libraries
+from lakebase_operator.resources.preloads import AUDIT, LIBRARIES, added_libraries
 
 SIZE = "the computes' size"
 _OVERLAY_BYTES_MAX = 64 << 10
@@ -40,14 +40,14 @@ _OTHERS: Mapping[str, set[str]] = {
 """The fields of `HeldSpec.others`. The way to object storage is not among them: its change is a repair."""
 
 
-def declared_values(spec: ClusterSpec, fleet: ObservedFleet) -> Held | None:
+def declared_values(spec: ClusterSpec, status: ClusterStatus | None, fleet: ObservedFleet) -> Held | None:
     """Returns what the status holds once nothing waits; None without a window and without turns."""
     if spec.maintenance is None:
         return Held(engine_image=fleet.engine_image) if fleet.has_turns else None
-    return Held(engine_image=fleet.engine_image, spec=restarting_parts(spec))
+    return Held(engine_image=fleet.engine_image, spec=restarting_parts(spec, status))
 
 
-def restarting_parts(spec: ClusterSpec) -> HeldSpec:
+def restarting_parts(spec: ClusterSpec, status: ClusterStatus | None) -> HeldSpec:
     """Returns the values of a spec whose change restarts members."""
     overlay = _dumped(spec.overlay)
     return HeldSpec(
@@ -57,14 +57,14 @@ def restarting_parts(spec: ClusterSpec) -> HeldSpec:
         compute_resources=_dumped(spec.compute, {"resources", "autoscale"}),
         overlay=overlay if len(json.dumps(overlay)) <= _OVERLAY_BYTES_MAX else None,
         others={name: _dumped(it, _OTHERS[name]) for name in _OTHERS if (it := getattr(spec, name)) is not None},
-        libraries=added_libraries(spec),
+        libraries=added_libraries(spec, is_audited=bool(status and status.audited_databases)),
         has_tls=spec.needs_tls,
     )
 
 
 def held_values(spec: ClusterSpec, status: ClusterStatus | None, fleet: ObservedFleet) -> Held | None:
     """Returns the values that members are started with now. status: that of the lakebase, also for a branch."""
-    wanted = declared_values(spec, fleet)
+    wanted = declared_values(spec, status, fleet)
     if wanted is None:
         return None
     stored = (status and status.maintenance and status.maintenance.held) or Held()
@@ -149,7 +149,10 @@ def _without_new_extensions(spec: ClusterSpec, parts: HeldSpec) -> ClusterSpec:
     new = {name for name, _ in added_libraries(spec).items() - parts.libraries.items()}
 
     def without(database: DeclaredDatabase) -> DeclaredDatabase:
-        kept = tuple(it for it in database.extensions if it.name not in new or it.ensure is Ensure.ABSENT)
+        # An entry for pgaudit loads its library even if it says `absent`.
+        kept = tuple(
+            it for it in database.extensions if it.name not in new or (it.ensure is Ensure.ABSENT and it.name != AUDIT)
+        )
         return database.model_copy(update={"extensions": kept})
 
     return spec.model_copy(update={"databases": tuple(map(without, spec.databases))}) if new else spec

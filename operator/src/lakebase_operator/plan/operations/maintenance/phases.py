@@ -10,7 +10,7 @@ from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import Refusal
 from lakebase_operator.plan.branch.rollout import first_unhealthy
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import has_primary
+from lakebase_operator.plan.core.computes import cannot_start, has_primary
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
@@ -23,6 +23,7 @@ from lakebase_operator.plan.operations.maintenance.held import (
     restarting_parts,
 )
 from lakebase_operator.resources.member_manifest import digest
+from lakebase_operator.resources.site import Role
 
 STALLED_MS_MAX = 900_000
 """A rollout that finishes no member for this long has failed."""
@@ -32,6 +33,13 @@ _TROUBLES = ("CannotStart", "StartFails", "ComputeFailed", "PostgresCheckFailed"
 _MISSING = ("SafekeeperMissing", "AgentUnreachable", "ObjectStorageFails")
 """These two: reasons of `Degraded`. A lakebase with any of them takes no turn, since its rollout would stop all others."""
 _RESTART = "the requested restart"
+_SECTIONS = {
+    Role.COMPUTE: "compute",
+    Role.POOLER: "pooler",
+    Role.SAFEKEEPER: "safekeepers",
+    Role.PAGE_SERVER: "page_servers",
+}
+"""The key of `HeldSpec.others` that has the memory and disk sizes of each role."""
 
 
 def begin_rollout(draft: Draft, log: Log) -> None:
@@ -39,8 +47,9 @@ def begin_rollout(draft: Draft, log: Log) -> None:
     state, fleet = draft.stored.maintenance or MaintenanceStatus(), draft.observed.fleet
     held = wanted = None
     if draft.kind is Kind.MAIN:
-        held, wanted = held_values(draft.as_written, draft.stored, fleet), declared_values(draft.as_written, fleet)
-        draft.note(started_with=None if draft.spec.maintenance else restarting_parts(draft.as_written))
+        held = held_values(draft.as_written, draft.stored, fleet)
+        wanted = declared_values(draft.as_written, draft.stored, fleet)
+        draft.note(started_with=None if draft.spec.maintenance else restarting_parts(draft.as_written, draft.stored))
     requested, is_urgent = state.requested, False
     if request := pending_request(draft, RequestKind.RESTART):
         draft.note(last_request=request.id)
@@ -53,8 +62,10 @@ def begin_rollout(draft: Draft, log: Log) -> None:
     is_new = draft.is_bootstrapping and draft.stored.bootstrap.import_attempts > 0
     rollout, begun, waiting, wants_turn = state.rollout, list[str](), list[str](), False
     engine_image = rollout.engine_image if rollout else ""
+    is_repair = False
     if held is not None and wanted is not None:
-        held = _with_harmless_changes(draft, held, wanted)
+        repaired = _with_repairs(draft, held, wanted)
+        is_repair, held = repaired != held, _with_harmless_changes(draft, repaired, wanted)
         wants_turn = not obstacle and held.engine_image != wanted.engine_image and _is_well(draft, log)
         has_turn = not fleet.has_turns or (wants_turn and fleet.has_turn) or (is_urgent and not fleet.stopped_by)
         takes_engine = is_new or bool(engine_image) or (has_turn and not obstacle)
@@ -71,7 +82,7 @@ def begin_rollout(draft: Draft, log: Log) -> None:
         (waiting if obstacle else begun).extend({change} - {*waiting, *begun})
     if requested:
         (waiting if obstacle else begun).append(_RESTART)
-    if begun:
+    if begun or is_repair:
         # This plan has compared the members with the former values, and commands must not take its status for the end.
         draft.differences = (*(draft.differences or ()), "restarts are about to begin")
     if (begun and not is_new) or _RESTART in begun:
@@ -131,6 +142,23 @@ def _obstacle(draft: Draft) -> tuple[str, str]:
     if window is not None and (opens_ms := window.opens_ms(now_ms)) > now_ms:
         return f"the maintenance window, which opens at {format_time(opens_ms)}", format_time(opens_ms)
     return held_by(draft, Work.BEGIN_ROLLOUT), ""
+
+
+def _with_repairs(draft: Draft, held: Held, wanted: Held) -> Held:
+    """What is held, with the declared sizes of each role that has a member that cannot start: they may be the cure.
+
+    This begins no rollout, which would take all other changes along. Computes count only while no primary serves.
+    """
+    if (old := held.spec) is None or (new := wanted.spec) is None:
+        return held
+    failing = {
+        _SECTIONS.get(member.role)
+        for name, member in draft.observed.members.items()
+        if member.start_problem or member.quick_ends or cannot_start(draft.compute(name))
+        if member.role is not Role.COMPUTE or not draft.stored.holds("Available")
+    }
+    cures = {section: values for section, values in new.others.items() if section in failing}
+    return held.but(spec=old.but(others={**old.others, **cures}))
 
 
 def _with_harmless_changes(draft: Draft, held: Held, wanted: Held) -> Held:
