@@ -470,8 +470,9 @@ def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_
         seen = typed(f"{command} 2> errors || {{ cat errors; false; }}", tmp_path)
         assert not shown or without_numbers(seen) == without_numbers(shown), seen
         for sentence, statements in re.findall(r"^(.*):\n((?:  .*;\n)+)", shown, re.MULTILINE):
-            as_role = "--superuser" if "superuser" in sentence else ""
-            typed(f"lakebase psql {as_role} -- -v ON_ERROR_STOP=1 <<'END'\n{statements}END", tmp_path)
+            as_role = ["--superuser"] if "superuser" in sentence else []
+            (pasted := tmp_path / "pasted.sql").write_text(statements)
+            lakebase.command("psql", *as_role, "--set=ON_ERROR_STOP=1", f"--file={pasted}")
         for statement in quoted_statements(shown):
             in_lakebase(lakebase, "app").run(statement)
 
