@@ -121,6 +121,11 @@ class East:
         """What `backup list` says of the stream."""
         return json.loads(lakebase("backup", "list", f"--from={self.url}", "--json"))[0]["stream"]
 
+    def look(self, standby: str) -> Json:
+        """Like `reach`, with the checks and the probe of the standby with this UUID."""
+        listed = run_engine(["backup", "list", f"--from={self.url}", "--json"], 0, {"LAKEBASE_STANDBY": standby})
+        return json.loads(listed.stdout)[0]["stream"]
+
     def restore(self, *options: str, status: int = 0) -> str:
         """Restores a lakebase that is not started; returns the messages."""
         target = f"--object-storage={(self.directory / uuid.uuid4().hex).as_uri()}"
@@ -225,6 +230,10 @@ def test_of_a_revival_and_the_restore_of_a_standby_only_one_succeeds(east: East)
         east.command("seal", f"--by={by}", "--provisional", *options)
         return [f"--cluster={by}", f"--stream-through={max(east.objects())}"]
 
+    # Regression: a look never tried to write. Root may write anywhere, so a file is in the way instead of a permission.
+    (in_the_way := east.directory / "backups" / east.cluster.id / "probes").touch()
+    assert "probes" in str(east.look(first)["obstacle"])
+    in_the_way.unlink()
     assert "neither the seal nor its withdrawal" in east.command("revive", "--handover=1", status=1)
     restore = seal(first)
     for _ in range(2):
@@ -281,6 +290,7 @@ def test_a_seal_stops_the_shipper_and_refuses_a_second_standby(east: East) -> No
     east.url = storage_url("s3", east.directory)
     shipper, west, other = east.start_stream(), str(uuid.uuid4()), str(uuid.uuid4())
     assert "has not ended" in east.command("seal", f"--by={west}", "--planned", status=1)
+    assert {"of": east.cluster.id, "missing": None, "obstacle": None}.items() <= east.look(west).items()
 
     def stop_log() -> list[str]:
         east.writer.stop_cleanly()
