@@ -1804,6 +1804,10 @@ spec:
                         description: The source acknowledges no commit later than this behind the stream; 0 if it has no `maxLoss`.
                         type: integer
                         format: int64
+                      handover:
+                        description: The number of the source's last planned move or revival.
+                        type: integer
+                        format: int64
                       of:
                         description: The source's UUID. Empty if the engine is too old to check a takeover, and then so are the following
                           fields.

@@ -64,7 +64,7 @@ class Stream:
         match step:
             case StreamLookJob():
                 found = {"complete_at": format_time(self.complete_ms), "has_gap": False, "sealed_by": self.sealed_by}
-                same = ("is_ended", "max_loss_ms", "is_provisional", "missing", "is_echoed")
+                same = ("is_ended", "handover", "max_loss_ms", "is_provisional", "missing", "is_echoed")
                 checked = {"of": SOURCE, "obstacle": "a seal could not be written" if self.is_read_only else None}
                 message = f'"stream":{json.dumps(found | checked | {key: getattr(self, key) for key in same})}'
             case SealJob() if problem or self.is_read_only or not self._may_seal(step):
@@ -92,6 +92,7 @@ class Stream:
 
     def _may_seal(self, step: SealJob) -> bool:
         is_free = self.sealed_by is None or (self.is_provisional and self.sealed_by == step.replaces)
+        is_free = is_free and (self.is_ended or self.handover <= step.seen_handover)
         return self.sealed_by == step.by or (is_free and self.missing in (None, step.before_missing))
 
 

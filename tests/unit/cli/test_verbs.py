@@ -40,6 +40,7 @@ from lakebase_testing.verb_plays import (
     play_standby,
     play_upgrade,
     record,
+    redeclare,
 )
 from lakebase_testing.verb_scene import MADE, MANIFEST, SECRETS, SHARD, SHOP, STORE, Scene
 
@@ -299,6 +300,22 @@ def test_promote_claims_the_bound_only_if_the_source_has_answered_a_probe(scene:
     claims = ["at most 5s of commits are lost" in said, "so the source has stopped committing" in said]
     assert claims == [bool(is_echoed)] * 2
     assert ("it is not known whether the source has stopped" in said) is not bool(is_echoed)
+
+
+@pytest.mark.parametrize("is_declared_here", [True, False])
+def test_promote_claims_no_bound_if_the_source_may_commit_asynchronously(scene: Scene, is_declared_here: bool) -> None:
+    """An earlier release accepted `maxLoss` with `synchronous_commit: off`, and such a source goes on committing."""
+    differences = [] if is_declared_here else ["they differ in parameter synchronous_commit (only at the source)"]
+    play_standby(
+        scene, reach={"completeMs": 2000, "maxLossMs": 5000, "isEchoed": True}, manifestDifferences=differences
+    )
+    if is_declared_here:
+        redeclare(scene, standby={"from": "s3://west/demo"}, postgres={"parameters": {"synchronous_commit": "off"}})
+
+    said = scene.type("promote", "--yes")
+
+    assert "at most 5s" not in said
+    assert "it is not known whether the source has stopped" in said
 
 
 @pytest.mark.parametrize("option", ["--dry-run", "--yes"])

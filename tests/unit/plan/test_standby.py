@@ -247,7 +247,7 @@ def test_regular_look_reports_what_would_spoil_a_takeover(
 def test_recreated_standby_replaces_a_provisional_seal_and_restores_what_was_accepted() -> None:
     """Regression: it said that another standby had taken over. All jobs name the source that the look has found."""
     world = World(demo(standby=STANDBY))
-    vars(world.members.stream).update(sealed_by=OTHER, is_provisional=True, missing=5)
+    vars(world.members.stream).update(sealed_by=OTHER, is_provisional=True, missing=5, handover=2)
     steps = world.rounds(10)
 
     world.ask(RequestKind.PROMOTE, f"{BEFORE_MISSING}5")

@@ -26,7 +26,15 @@ pub enum Intent {
     /// The lakebase `by` takes over. `needs_end`: only after an `End`, so that nothing is lost.
     ///
     /// `is_provisional`: the lakebase will not start without a `Confirm`. `replaces`: a lakebase whose provisional seal gives way.
-    Seal { by: ClusterId, needs_end: bool, is_provisional: bool, replaces: Option<ClusterId> },
+    /// `seen_handover`: the [`Header::handover`] when the takeover was decided. A revival raises it, so a seal that is repeated
+    /// after its withdrawal does not stop the source again.
+    Seal {
+        by: ClusterId,
+        needs_end: bool,
+        is_provisional: bool,
+        replaces: Option<ClusterId>,
+        seen_handover: Option<u64>,
+    },
     /// Makes the provisional seal with the number `seal` final. Competes with `Revive` for the next number.
     Confirm { by: ClusterId, seal: u64 },
     /// Withdraws a provisional seal, so that the log may go on. Also cancels the planned moves up to `handover`, which must be
@@ -56,6 +64,10 @@ pub enum Refusal {
         "this lakebase's seal was withdrawn before it started: the source was revived, or another standby was promoted"
     )]
     Withdrawn,
+    #[error(
+        "the source was revived, or has cancelled a planned move, since this promotion began: check it, and promote again"
+    )]
+    SourceWentOn,
     #[error("the stream has neither the seal nor its withdrawal, so it is unknown whether the standby has started")]
     SealLost,
     #[error("the stream has not ended, so commits may be lost: begin a planned move at the primary first")]
@@ -145,6 +157,9 @@ impl Intent {
                 Decision::Refused(Refusal::Sealed(by))
             }
             (Intent::Seal { needs_end: true, .. }, _) if !is_ended => Decision::Refused(Refusal::NotEnded),
+            (Intent::Seal { seen_handover: Some(seen), .. }, _) if seen < newest.handover && !is_ended => {
+                Decision::Refused(Refusal::SourceWentOn)
+            }
             (Intent::Seal { by, is_provisional, .. }, _) => {
                 let written_ms = if is_provisional { 0 } else { now_ms.max(1) };
                 Decision::Append(newest.followed_by(Kind::Seal { by, is_planned: is_ended }, written_ms))

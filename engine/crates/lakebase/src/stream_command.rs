@@ -36,6 +36,9 @@ pub(crate) enum Command {
         /// Take the place of this lakebase, if its seal is still provisional
         #[arg(long, value_name = "UUID")]
         replaces: Option<ClusterId>,
+        /// Refuse if the source was revived since `backup list --json` showed this number as `handover`
+        #[arg(long, value_name = "N")]
+        seen_handover: Option<u64>,
         /// Seal although this object is missing, and give up the commits from there on
         #[arg(long, value_name = "N", conflicts_with = "planned")]
         before_missing: Option<u64>,
@@ -83,12 +86,12 @@ pub(crate) struct Common {
 
 pub(crate) fn run(command: &Command) -> CommandResult {
     match *command {
-        Command::Seal { ref common, by, planned, provisional, replaces, before_missing } => {
+        Command::Seal { ref common, by, planned, provisional, replaces, seen_handover, before_missing } => {
             let backups = common.source.open()?;
             if by == backups.cluster() {
                 return Err("--by names the lakebase that was backed up: give the UUID of the new one".into());
             }
-            let intent = Intent::Seal { by, needs_end: planned, is_provisional: provisional, replaces };
+            let intent = Intent::Seal { by, needs_end: planned, is_provisional: provisional, replaces, seen_handover };
             // A seal that exists already, or is refused anyway, is reported as such.
             if let Decision::Append(_) = intent.decide(&backups.stream().newest()?, 0) {
                 let reach = backups.check_takeover()?;

@@ -233,7 +233,7 @@ impl World {
             // The seal of an earlier release is final at once.
             let (needs_end, is_provisional) = (self.random.chance(50), self.random.chance(60));
             let replaces = (standby == 1 && self.random.chance(50)).then_some(other);
-            let seal = Intent::Seal { by, needs_end, is_provisional, replaces };
+            let seal = Intent::Seal { by, needs_end, is_provisional, replaces, seen_handover: None };
             self.processes.push(Process::new(Some(seal), &mut self.random));
         }
         if self.max_loss_ms != 0 {

@@ -23,8 +23,12 @@ _OFF = ("off", "false", "no", "0")
 
 def evades_max_loss(parameters: Mapping[str, str], backup: Backup | None) -> bool:
     """Whether a manifest declares a limit that its commits do not obey."""
-    is_off = any(name.lower() == _NAME and value.lower() in _OFF for name, value in parameters.items())
-    return is_off and backup is not None and backup.max_loss is not None
+    return is_asynchronous(parameters) and backup is not None and backup.max_loss is not None
+
+
+def is_asynchronous(parameters: Mapping[str, str]) -> bool:
+    """Whether these parameters let a commit return before its WAL is flushed."""
+    return any(name.lower() == _NAME and value.lower() in _OFF for name, value in parameters.items())
 
 
 def rule_against_evading() -> JsonDict:

@@ -119,7 +119,7 @@ def sealed_text(by: str) -> str:
     return (
         f"the standby {by} has taken over, so this lakebase accepts no writes and makes no backups any more; "
         "commits that did not reach the standby can be read in a branch, or with `export`. "
-        "If that standby never started, run `revive` here"
+        "If that standby never started, and no lakebase was restored in its place, run `revive` here"
     )
 
 
@@ -143,6 +143,8 @@ class StreamReach(OperatorModel):
     sealed_by: str = ""
     max_loss_ms: int = Field(default=0, exclude_if=lambda value: not value)
     """The source acknowledges no commit later than this behind the stream; 0 if it has no `maxLoss`."""
+    handover: int = Field(default=0, exclude_if=lambda value: not value)
+    """The number of the source's last planned move or revival."""
     of: str = Field(default="", exclude_if=lambda value: not value)
     """The source's UUID. Empty if the engine is too old to check a takeover, and then so are the following fields."""
     missing: int = Field(default=0, exclude_if=lambda value: not value)

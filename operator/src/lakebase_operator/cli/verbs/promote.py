@@ -3,6 +3,7 @@
 import uuid
 from collections.abc import Callable, Iterator
 
+from lakebase_operator.api.asynchronous_commits import is_asynchronous
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus
@@ -51,7 +52,11 @@ def promote(
             if not before_missing:
                 raise CommandFailed(f"nothing was changed, since {_reach(state).missing_text}")
             to = f"{BEFORE_MISSING}{missing}"
-        for line in (*_losses(state), *_logins(lakebase, state), *_manifests(state)):
+        for line in (
+            *_losses(state, may_evade=_may_evade_limit(lakebase, state)),
+            *_logins(lakebase, state),
+            *_manifests(state),
+        ):
             person.tell(line)
         if dry_run:
             return
@@ -65,7 +70,7 @@ def promote(
         return
     status = _ask(lakebase, person, RequestKind.PROMOTE, timeout, _serves, to)
     person.tell(f"promoted: {lakebase.name} accepts writes; {(status.standby or state).seal}")
-    for line in (*_promise(_reach(state), to), *_left_to_do(status)):
+    for line in (*_promise(_reach(state), to, may_evade=_may_evade_limit(lakebase, state)), *_left_to_do(status)):
         person.tell(line)
 
 
@@ -103,11 +108,17 @@ def _what_got_worse(shown: StreamReach, now: StreamReach) -> str:
     return ""
 
 
-def _promise(reach: StreamReach, to: str) -> Iterator[str]:
+def _may_evade_limit(lakebase: Target, state: StandbyStatus) -> bool:
+    """Whether the source may declare `synchronous_commit: off`, which an earlier release has accepted beside `maxLoss`."""
+    differs = any("parameter synchronous_commit" in line for line in state.manifest_differences or ())
+    return differs or is_asynchronous(lakebase.accepted_spec().postgres.parameters)
+
+
+def _promise(reach: StreamReach, to: str, *, may_evade: bool) -> Iterator[str]:
     """What holds for the source, by the look just before the seal. The seal's own words name a gap."""
     if to == PLANNED:
         return
-    if not reach.is_echoed:
+    if not reach.is_echoed or (reach.max_loss_ms and may_evade):
         yield "it is not known whether the source has stopped committing: keep its clients away until its status says so"
     elif reach.max_loss_ms:
         yield f"the stream last promised maxLoss: {format_duration(reach.max_loss_ms)}, so the source has stopped committing"
@@ -161,7 +172,7 @@ def _promotion_step(state: StandbyStatus | None) -> str:
     return "sealing the stream, and starting from it"
 
 
-def _losses(state: StandbyStatus) -> Iterator[str]:
+def _losses(state: StandbyStatus, *, may_evade: bool) -> Iterator[str]:
     """Raises: CommandFailed if no promotion can succeed."""
     reach = _reach(state)
     if not reach.of:
@@ -191,6 +202,8 @@ def _losses(state: StandbyStatus) -> Iterator[str]:
     limit = format_duration(reach.max_loss_ms)
     if reach.max_loss_ms and not reach.is_echoed:
         yield f"the promotion waits for the source's maxLoss of {limit}, but that stops the source only if it reads this bucket"
+    elif reach.max_loss_ms and may_evade:
+        yield f"the source's maxLoss of {limit} bounds nothing if it has synchronous_commit off: keep its clients away"
     elif reach.max_loss_ms:
         loss = "" if reach.has_gap else f", and at most {limit} of commits are lost"
         yield f"the source has maxLoss: {limit}, for which the promotion waits. Then only this lakebase writes{loss}"

@@ -19,7 +19,10 @@ def revive(lakebase: Target, person: Person, *, yes: bool, timeout: float) -> No
         advice = f"run `{lakebase.command('handover --cancel')}`" if status.handover else "there is nothing to revive"
         raise CommandFailed(f"{lakebase.name} has seen no seal in its stream: {advice}")
     if not yes:
-        person.confirm(f"Let {lakebase.name} accept writes again? A promotion that is still under way then fails.")
+        person.confirm(
+            f"Let {lakebase.name} accept writes again? A promotion that is still under way then fails. "
+            "A lakebase that was made with bootstrap.restore is not stopped: if clients use one, both would then write."
+        )
     request, began = Request(str(uuid.uuid4()), RequestKind.REVIVE, asked_ms=person.now_ms()), person.seconds()
     submit(lakebase, person, request)
     for status, is_taken in follow(lakebase, person, request):

@@ -27,8 +27,8 @@ WHERE pg_get_userbyid(roleid) = %s AND admin_option AND NOT admin.rolsuper
 """
 _DATABASE = "SELECT pg_get_userbyid(datdba), datacl IS NULL FROM pg_database WHERE datname = %s"
 _LOGIN = "SELECT rolcanlogin, rolpassword IS NOT NULL FROM pg_authid WHERE rolname = %s"
-# The owners that came with a promotion, and whose Database this lakebase has not seen yet, are JSON in a setting of the operator's
-# role. `pg_upgrade` would leave out a setting of `template0`, and a tenant could hold a lock on a setting of its own role.
+# The owners that came with a promotion, and whose Database this lakebase has not seen yet, are JSON in a setting of the
+# operator's role. `pg_upgrade` would leave out a setting of `template0`, and a tenant could lock a setting of its own role.
 _UNCLAIMED = """
 SELECT option_value FROM pg_roles, pg_options_to_table(rolconfig)
 WHERE rolname = session_user AND option_name = 'lakebase.unclaimed_tenants'

@@ -55,7 +55,9 @@ class SealJob(RunJob):
     is_planned: bool = False
     """Fail unless the source has handed over."""
     is_provisional: bool = False
-    """The restore makes the seal final. An older engine knows neither this nor the next two options."""
+    """The restore makes the seal final. An older engine knows neither this nor the next options."""
+    seen_handover: int = 0
+    """The seal is refused if the source was revived since the look that has found this number."""
     replaces: str = ""
     before_missing: int = 0
 
@@ -64,6 +66,7 @@ class SealJob(RunJob):
         options = {
             "--planned": self.is_planned,
             "--provisional": self.is_provisional,
+            f"--seen-handover={self.seen_handover}": self.is_provisional,
             f"--replaces={self.replaces}": self.replaces,
             f"--before-missing={self.before_missing}": self.before_missing,
         }

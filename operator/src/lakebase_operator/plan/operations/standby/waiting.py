@@ -57,6 +57,7 @@ class _Stream(BaseModel, defer_build=True):
     is_ended: bool
     sealed_by: str | None
     max_loss_ms: int = 0
+    handover: int = 0
     of: str = ""
     missing: int | None = None
     obstacle: str | None = None
@@ -217,6 +218,7 @@ def _reach(message: str) -> StreamReach:
         is_ended=found.is_ended,
         sealed_by=found.sealed_by or "",
         max_loss_ms=found.max_loss_ms,
+        handover=found.handover,
         of=found.of,
         missing=found.missing or 0,
         obstacle=found.obstacle or "",
@@ -232,14 +234,16 @@ def _follow_seal(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
         state.cluster,
         state.is_planned,
         is_provisional=bool(state.reach and state.reach.of),
+        seen_handover=state.reach.handover if state.reach else 0,
         replaces=state.unstarted_standby,
         before_missing=state.accepted_missing,
     )
-    job = follow_job(draft, STANDBY_JOB, seal)
+    is_in_time = draft.since_ms(state.promotion_ms) < JOB_MS_MAX
+    job = follow_job(draft, STANDBY_JOB, seal if is_in_time or STANDBY_JOB in draft.observed.jobs else None)
     if job is not None and job.state is JobState.SUCCEEDED:
         state = state.but(sealed=_sealed_state(state, job.message))
         return _sealed(draft, state, job.message.partition("; it is sealed")[0][:REASON_CHARACTERS] or "it is sealed")
-    if job is None and draft.since_ms(state.promotion_ms) < JOB_MS_MAX:
+    if job is None and is_in_time:
         return state
     # Not tried again: a promotion that succeeded hours later would be a surprise. The look tells whether the seal has arrived.
     why = f"the stream could not be sealed: {engine_words(job.message) if job else 'the job did not end'}"[
