@@ -26,6 +26,7 @@ from lakebase_testing.local import NAME, LocalLakebase, load
 from lakebase_testing.majors import programs
 from lakebase_testing.metrics import total
 from lakebase_testing.postgres import parse_lsn, value
+from lakebase_testing.regions import streaming_to
 from lakebase_testing.waiting import wait_for
 
 ROWS = 100_000
@@ -211,6 +212,44 @@ def test_a_released_lakebase_keeps_its_slots_once_it_is_updated() -> None:
         changes = sql(lakebase, "select data from pg_logical_slot_get_changes('kept', null, null)")
         decoded = set(map(int, re.findall(r"id\[bigint\]:(\d+)", changes)))
         assert decoded >= {each.id for each in inserters.sent_after(created_at)} != set()
+
+
+@pytest.mark.promise("What an earlier release has stored still opens")
+@pytest.mark.parametrize("is_source_upgraded", [False, True])
+def test_a_standby_continues_a_released_source_and_can_go_back(tmp_path: Path, is_source_upgraded: bool) -> None:
+    """7961f5b6 added the stream. Its operator kept no record in the database of the entries that it had carried out."""
+    url, old_drop = tmp_path.as_uri(), [{"name": "reports", "ensure": "absent"}]
+    with LocalLakebase(up=False) as east, LocalLakebase(up=False) as west:
+        east.change(backup=streaming_to(url), databases=old_drop)
+        released = install_released("7961f5b6", east.root / "released")
+        start(east, released)
+        east.wait_status("the stream", lambda status: status.holds("Streaming"))
+        sql(east, "alter system set work_mem = '7MB'")
+        sql(east, "create database reports")
+        write_table(east, 0)
+        if is_source_upgraded:
+            east.command("down")
+            start(east, checkout())
+            east.wait_status("the ledger", lambda status: status.ledger_serial)
+        # Only the ledger can tell that an entry is old if the standby's manifest gets it after the promotion.
+        west.change(standby={"from": url}, databases=[] if is_source_upgraded else old_drop)
+        west.up()
+        shutil.copytree(east.directory.secrets, west.directory.secrets, dirs_exist_ok=True)
+
+        east.command("handover", "--yes")
+        west.command("promote", "--yes")
+        west.change(databases=old_drop)
+        west.up(check=False)
+
+        assert sql(west, "select count(*) from pg_database where datname = 'reports'") == "1"
+        assert_whole(west, tables=1)
+        east.wait_status("the seal", lambda status: status.sealed_by)
+        west.change(databases=[])
+        west.up()
+        west.command("down")
+        prepare_going_back(west)
+        start(west, released)
+        assert_whole(west, tables=1)
 
 
 @pytest.mark.parametrize("commit", ["bc584d94", "85773778"])
