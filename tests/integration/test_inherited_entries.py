@@ -34,18 +34,21 @@ class Data:
         self.server = server
         self.serials: dict[Identity, int] = {}
         """What the status of each state knows of the ledger."""
+        self.failed: frozenset[str] = frozenset()
+        """The entries that have failed in the last call."""
 
     def apply(
         self, *entries: Entry, state: Identity = IDENTITY, mark: Inheritance | None = None, keeps: str = ""
     ) -> Mapping[str, str]:
         """Applies the entries, and returns their problems. keeps: the role whose Secret may be outdated."""
         inherited = {label(it): mark for it in entries if mark}
-        step = DeclareRoles("demo-0", state, entries, {}, frozenset({keeps}), inherited, (), self.serials.get(state, 0))
+        serial = self.serials.get(state, 0)
+        step = DeclareRoles("demo-0", state, entries, {}, frozenset({keeps}), inherited, (), serial, self.failed)
         passwords = {label(it): "of a tenant" for it in entries}
         reply = asyncio.run(
             declare_entries(self.server.dsn(), step, RolePasswords(self.server.directory).read, passwords)
         )
-        self.serials[state] = reply.ledger_serial
+        self.serials[state], self.failed = reply.ledger_serial, frozenset(reply.problems)
         return reply.problems
 
     def sql(self, *statements: str, database: str = "postgres") -> list[tuple[object, ...]]:
@@ -123,12 +126,31 @@ def test_a_promotion_applies_no_stale_entry_nor_the_sources_when_the_manifest_ca
     before = data.sql(_STATE)
 
     assert data.apply(*stale, state=PROMOTED, mark=Inheritance.KEPT).keys() == {"role clerk", "role left"}
-    assert data.apply(*current, state=PROMOTED).keys() == {"role clerk", "database books"}
+    assert data.apply(*current, state=PROMOTED).keys() == {"database books"}
 
     assert data.sql(_STATE) == before
     data.sql("DROP DATABASE books")
     assert data.apply(role("clerk", login=True, comment="new"), current[1], state=PROMOTED) == {}
     assert data.sql("SELECT rolcanlogin, rolcreatedb FROM pg_roles WHERE rolname = 'clerk'") == [(True, False)]
+
+
+def test_catching_up_with_the_source_fails_only_where_the_change_itself_is_not_in_force(data: Data) -> None:
+    """Regression: the source's exact entry failed for a change with SQL that equal manifests would have left alone."""
+    current = [role(name, login=True, connectionLimit=20) for name in ("bob", "unlocked", "raised", "readded")]
+    assert data.apply(*current) == {}
+    data.sql(
+        *(f"ALTER ROLE {it} NOLOGIN" for it in ("bob", "unlocked", "readded")), "ALTER ROLE raised CONNECTION LIMIT 5"
+    )
+    before = data.sql(_STATE)
+    stale = [role(name, login=True, connectionLimit=20, createdb=True) for name in ("bob", "readded")]
+    stale += role("unlocked", connectionLimit=20, createdb=True), role("raised", login=True, connectionLimit=10)
+    assert len(data.apply(*stale, state=PROMOTED, mark=Inheritance.KEPT)) == 4
+    data.failed -= {"role readded"}
+
+    reported = {"role unlocked", "role raised", "role readded"}
+    assert data.apply(*current, state=PROMOTED).keys() == reported
+    assert data.apply(*current[1:], state=PROMOTED).keys() == reported
+    assert data.sql(_STATE) == before
 
 
 def test_a_drop_is_repeated_if_it_is_declared_again_but_not_by_a_status_that_has_missed_it(data: Data) -> None:

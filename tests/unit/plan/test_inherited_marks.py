@@ -90,3 +90,37 @@ def test_a_stored_ledger_still_knows_its_entries() -> None:
     for entry in (DeclaredRole(name="intern", login=True), shop):
         assert ledger.treatment(entry, Inheritance.RECENT, "a state") is Treatment.NOTHING
     assert ledger.without_old_drops(shop).extensions == ()
+
+
+def test_a_changed_entry_counts_as_failed_until_its_next_outcome_unless_it_was_removed_between() -> None:
+    """The ledger ends a report only for the correction of a failed entry."""
+    first, changed, observed = (
+        cluster(roles=[{"name": "bob"}]),
+        cluster(roles=[{"name": "bob", "login": True}]),
+        look(ready()),
+    )
+    [step] = [it for it in plan(first, observed).steps if isinstance(it, DeclareRoles)]
+    reply = Outcome(Result.DONE, answer=RolesReply({"role bob": "it differs"}, 7))
+    entries = plan(first, replace(observed, outcomes=(Applied(step, reply),))).status.entries
+
+    for manifest, failed in (
+        (changed, [{"role bob"}]),
+        (changed, [{"role bob"}]),
+        (cluster(), None),
+        (changed, [set[str]()]),
+    ):
+        decided = plan(manifest, with_status(observed, entries=entries))
+        assert failed in (None, [it.failed for it in decided.steps if isinstance(it, DeclareRoles)])
+        entries = decided.status.entries
+
+
+def test_a_difference_that_a_change_has_not_touched_is_forgiven_only_for_the_entry_that_the_data_has_seen() -> None:
+    """A retry of the same entry is no change."""
+    source, stale, ledger = DeclaredRole(name="bob", login=True), DeclaredRole(name="bob", createdb=True), Ledger()
+    ledger.note_done(source)
+    ledger.note_compared(stale, is_same=False, differences=("old", "mended"))
+
+    assert [ledger.only_catches_up(source, it) for it in (("old",), ("old", "new"), ())] == [True, False, False]
+    assert not ledger.only_catches_up(DeclaredRole(name="bob"), ("old",))
+    ledger.note_compared(source, is_same=False, differences=("new",))
+    assert not ledger.only_catches_up(source, ("new",))

@@ -101,6 +101,8 @@ class DeclareRoles:
     """Entries that were carried out earlier. An earlier release has not noted that in the database."""
     ledger_serial: int = 0
     """From the last reply that the status knows. If the database has another, the status is not its own, or is outdated."""
+    failed: frozenset[str] = frozenset()
+    """By `label`: the entries whose last attempt has failed, perhaps in an earlier form."""
 
 
 @dataclass(frozen=True)

@@ -248,8 +248,8 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Roles or databases in the manifest have not been created or updated yet.", weight=Weight.WORK
     ),
     "EntryFailed": Explanation(
-        "A role or database in the manifest could not be created or updated.",
-        "Correct its entry in the manifest, or its password.",
+        "A role or database is not as the manifest declares it.",
+        "Correct its entry in the manifest or its password, or change the role or database with SQL.",
     ),
     # FaultTolerant
     "OneMachine": Explanation(

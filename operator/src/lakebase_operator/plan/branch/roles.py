@@ -80,8 +80,12 @@ def keep_roles(draft: Draft, _log: Log) -> None:
         versions = {label(entry): _password_version(draft, entry, records.get(label(entry))) for entry in entries}
         keeping = frozenset(it.name for it in entries if _keeps_password(draft, it, records.get(label(it))))
         inherited = {label(it): mark for it in entries if (mark := _inheritance(draft, it, records.get(label(it))))}
-        serial = draft.status.ledger_serial
-        draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions, keeping, inherited, in_force, serial))
+        serial, failed = draft.status.ledger_serial, frozenset(it.entry for it in records.values() if it.failed_ms)
+        draft.do(
+            DeclareRoles(
+                stored.primary, draft.identity, entries, versions, keeping, inherited, in_force, serial, failed
+            )
+        )
         # If the outcome is lost and the manifest is changed back, the old record must not pass for what PostgreSQL has.
         for entry in entries:
             if (name := label(entry)) in pending:
@@ -95,6 +99,7 @@ def keep_roles(draft: Draft, _log: Log) -> None:
                     inherited=inherited.get(name),
                     inherited_form=form_of(entry) if name in inherited else "",
                     is_recent=name in records and records[name].is_recent,
+                    failed_ms=records[name].failed_ms if name in records else 0,
                 )
     _note(draft, records)
 

@@ -90,6 +90,10 @@ def _declare(
         _tenant_changes(step, treatments, of_tenants),
     )
     errors = _apply(where, changes)
+    for entry in step.entries:
+        # An entry that was removed and is added again is a change in all its keys.
+        if label(entry) in step.failed and ledger.only_catches_up(entry, _differences(errors.get(label(entry)))):
+            del errors[label(entry)]
     _note_outcomes(ledger, step, treatments, errors)
     with _connect(where) as connection:
         write_ledger(connection, ledger)
@@ -138,6 +142,10 @@ def _apply(where: str, changes: Iterator[tuple[Entry, _Change]]) -> dict[str, ps
     return errors
 
 
+def _differences(error: psycopg.Error | None) -> tuple[str, ...]:
+    return error.differences if isinstance(error, Withheld) else ()
+
+
 def _note_outcomes(
     ledger: Ledger, step: DeclareRoles, treatments: Mapping[str, Treatment], errors: Mapping[str, psycopg.Error]
 ) -> None:
@@ -146,7 +154,7 @@ def _note_outcomes(
         if isinstance(error, Withheld) or (
             treatments[label(entry)] is Treatment.COMPARE and not isinstance(entry, Tenant)
         ):
-            ledger.note_compared(entry, is_same=error is None)
+            ledger.note_compared(entry, is_same=error is None, differences=_differences(error))
         elif error is None:
             ledger.note_done(entry)
 

@@ -49,6 +49,8 @@ class _Note(BaseModel, defer_build=True):
     """Its schemas and extensions with `ensure: absent`."""
     withheld: str = ""
     """`form_of` an inherited entry that was not carried out, and never will be."""
+    differences: tuple[str, ...] = ()
+    """`Withheld.differences` of that entry."""
 
 
 class Ledger(BaseModel, defer_build=True):
@@ -82,6 +84,16 @@ class Ledger(BaseModel, defer_build=True):
         # Without a complete ledger, the entry may have been carried out long before the moment of this data.
         return Treatment.ADD if inherited is Inheritance.FOUND and self.begun_in == branch else Treatment.NO_DROPS
 
+    def only_catches_up(self, entry: Entry, differences: tuple[str, ...]) -> bool:
+        """Whether a withheld entry was changed into the one that this data has carried out, and that change is in force.
+
+        Its differences then come from SQL, and need no report. But a difference in a key that the change has touched does:
+        the user may have meant that change, and have arrived at the earlier entry by chance.
+        """
+        note = self.notes.get(label(entry), _Note())
+        is_back = note.form == form_of(entry) != note.withheld
+        return is_back and bool(differences) and set(differences) <= set(note.differences)
+
     def without_old_drops(self, entry: DeclaredDatabase) -> DeclaredDatabase:
         """Returns the entry without the drops that an earlier form of it has carried out."""
         done = self.notes.get(label(entry), _Note()).dropped
@@ -95,13 +107,13 @@ class Ledger(BaseModel, defer_build=True):
         """Notes that the entry was carried out."""
         self._put(entry, _Note(form=form_of(entry), dropped=_drops(entry)))
 
-    def note_compared(self, entry: Entry, *, is_same: bool) -> None:
+    def note_compared(self, entry: Entry, *, is_same: bool, differences: tuple[str, ...] = ()) -> None:
         """Notes that the entry was not applied. The form that was carried out stays known, since it may be declared again."""
         note = self.notes.get(label(entry), _Note())
         if is_same and note.form in ("", form_of(entry)):
             self.note_done(entry)
         else:
-            self._put(entry, note.model_copy(update={"withheld": form_of(entry)}))
+            self._put(entry, note.model_copy(update={"withheld": form_of(entry), "differences": differences}))
 
     def _put(self, entry: Entry, note: _Note) -> None:
         if self.notes.get(label(entry)) != note:

@@ -1,6 +1,6 @@
 """Applies no more of an inherited role or database than its `Treatment` permits, and names what then differs from the entry."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 import psycopg
 
@@ -8,6 +8,7 @@ from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.postgres.connection import Connection
 from lakebase_operator.postgres.declare.declared_databases import ensure_contents, ensure_database
 from lakebase_operator.postgres.declare.ledger import Treatment
+from lakebase_operator.resources.member_manifest import digest
 
 _ROLE = """
 SELECT rolcanlogin, rolsuper, rolcreatedb, rolcreaterole, rolinherit, rolreplication, rolbypassrls, rolconnlimit,
@@ -27,6 +28,9 @@ Connect = Callable[[str], Connection]
 
 class Withheld(psycopg.Error):
     """PostgreSQL differs from an entry that is not applied."""
+
+    differences: tuple[str, ...] = ()
+    """A digest of each key that differs, with the entry's value. Empty if the difference is whether the object exists."""
 
 
 def compare_role(role: DeclaredRole, connection: Connection) -> None:
@@ -48,10 +52,12 @@ def compare_role(role: DeclaredRole, connection: Connection) -> None:
         "validUntil": True,
         "disablePassword": role.disable_password or row[-1],
     }
-    keys = [key for (key, wanted), found in zip(declared.items(), row, strict=True) if wanted != found]
+    keys: dict[str, object] = {key: it for (key, it), found in zip(declared.items(), row, strict=True) if it != found}
+    if "validUntil" in keys:
+        keys["validUntil"] = role.valid_until
     groups = {str(name): is_admin for name, is_admin in connection.execute(_GROUPS, [role.name])}
     if not {name for name, is_admin in groups.items() if not is_admin} <= set(role.in_roles) <= groups.keys():
-        keys.append("inRoles")
+        keys["inRoles"] = sorted(role.in_roles)
     _refuse_differences(keys)
 
 
@@ -74,10 +80,10 @@ def restrain_database(
     if row is None:
         return
     declared = {"owner": database.owner, "connectionLimit": database.connection_limit}
-    keys = [key for (key, wanted), found in zip(declared.items(), row, strict=True) if wanted != found]
+    keys: dict[str, object] = {key: it for (key, it), found in zip(declared.items(), row, strict=True) if it != found}
     if database.schemas or database.extensions:
         with connect(database.name) as inside:
-            keys += _differing_contents(inside, database)
+            keys.update(_differing_contents(inside, database))
     _refuse_differences(keys)
 
 
@@ -90,18 +96,19 @@ def _missing_contents(inside: Connection, database: DeclaredDatabase) -> Declare
     return database.model_copy(update=missing)
 
 
-def _differing_contents(inside: Connection, database: DeclaredDatabase) -> Iterator[str]:
+def _differing_contents(inside: Connection, database: DeclaredDatabase) -> Iterator[tuple[str, object]]:
     owners = {row[0]: row[1] for row in inside.execute(_SCHEMAS)}
     for schema in database.schemas:
-        if owners.get(schema.name) != (schema.owner or database.owner if schema.ensure is Ensure.PRESENT else None):
-            yield f"schema {schema.name}"
+        owner = schema.owner or database.owner if schema.ensure is Ensure.PRESENT else None
+        if owners.get(schema.name) != owner:
+            yield f"schema {schema.name}", owner
     installed = {name: rest for name, *rest in inside.execute(_EXTENSIONS)}
     for extension in database.extensions:
         found = installed.get(extension.name)
         if (found is None) != (extension.ensure is Ensure.ABSENT) or (
             found is not None and found != [extension.schema_ or found[0], extension.version or found[1]]
         ):
-            yield f"extension {extension.name}"
+            yield f"extension {extension.name}", extension.model_dump_json(exclude_defaults=True)
 
 
 def _compare_existence(entry: DeclaredRole | DeclaredDatabase, *, exists: bool) -> None:
@@ -116,9 +123,12 @@ def _compare_existence(entry: DeclaredRole | DeclaredDatabase, *, exists: bool) 
         )
 
 
-def _refuse_differences(keys: list[str]) -> None:
+def _refuse_differences(keys: Mapping[str, object]) -> None:
+    """keys: those that differ, each with the entry's value."""
     if keys:
-        raise Withheld(
+        error = Withheld(
             f"it differs from the entry in {', '.join(keys)}, and stays as it is in the data that was taken over or restored: "
             "change the entry, or make the change with SQL"
         )
+        error.differences = tuple(digest(key, str(value))[:8] for key, value in keys.items())
+        raise error
