@@ -62,7 +62,7 @@ def test_both_sides_have_equal_dumps_but_for_what_the_commands_have_named(seed: 
         other_settings = {str(name) for name, _ in set(run_sql(west, "postgres", _SETTINGS)) - set(settings)}
         for said in (rehearsed, " ".join(shown.split()), announced):
             for name in (*other_settings, "parameter my.token", *current.differing_entries(stale)):
-                assert re.search(f"they differ in [^:]*{name}", said), said
+                assert re.search(f"differ in [^:]*{name}", said), said
             assert not re.search(f"old intern|database live|{_SECRET}", said)
         [outline] = tmp_path.glob("*/outlines/" + "?" * 16)
         assert _SECRET not in outline.read_text()

@@ -14,6 +14,7 @@ from lakebase_operator.api.branch_status import History, Origin
 from lakebase_operator.api.client_status import SleepPhase, SleepState
 from lakebase_operator.api.maintenance import MaintenanceStatus
 from lakebase_operator.api.status import Condition
+from lakebase_operator.api.stream import StandbyStatus, StreamStatus, failed_promotion_text
 from lakebase_operator.api.survival import Survives
 from lakebase_operator.cli.views.summary import summary_text
 from lakebase_operator.plan.model import Observed, Stored
@@ -300,3 +301,34 @@ def test_only_nameless_branches_make_routine_events() -> None:
         True,
         False,
     ]
+
+
+def test_a_failed_promotion_has_one_notice_with_a_line_for_each_way() -> None:
+    """Regression: it was called a failed import of a database that is starting, and whose stream keeps up."""
+    message = failed_promotion_text("damaged; for the commits before that, give --at 0/C0", can_revive=True)
+    standby = StandbyStatus(source="s3://west", seal="sealed")
+    failed = seen(Condition.of("Degraded", True, "ImportFailed", message), phase="Bootstrapping", standby=standby)
+
+    headline, problem, detail, first, *others = shown(failed).splitlines()
+
+    assert (headline, detail) == ("demo could not be promoted", "  detail      the restore has failed: damaged")
+    assert "has failed after it sealed the stream, so neither side accepts writes" in problem
+    assert first.startswith("  to do       To lose no commit, run `revive` at the source")
+    assert len(others) == 2
+
+
+@pytest.mark.parametrize(("reason", "is_offered"), [("SourceSilent", True), ("TakeoverBlocked", False)])
+def test_a_takeover_is_offered_only_if_it_is_possible(reason: str, is_offered: bool) -> None:
+    """The notice says what to do instead."""
+    standby = seen(Condition.of("Streaming", False, reason), phase="Standby", standby=StandbyStatus(source="s3://west"))
+
+    assert ("take over" in [it.label for it in summarize(standby).rows]) is is_offered
+
+
+def test_a_source_that_has_handed_over_is_not_sent_to_look_for_lost_commits() -> None:
+    """The stream has them all."""
+    stream = StreamStatus(url="s3://west", sealed_by="west", has_handed_over=True)
+
+    [notice] = summarize(seen(Condition.of("Streaming", False, "StreamSealed"), phase="Fenced", stream=stream)).notices
+
+    assert ("after a handover" in notice.text, "commits" in notice.advice, notice.command) == (True, False, "")

@@ -1706,6 +1706,9 @@ spec:
                   sealedBy:
                     description: UUID of the lakebase that has taken over. This one is then fenced, whatever its manifest says.
                     type: string
+                  hasHandedOver:
+                    description: The seal has followed a handover, so the stream has all commits.
+                    type: boolean
                   revival:
                     description: The request for which the seal is being withdrawn.
                     type: string

@@ -305,7 +305,9 @@ def test_promote_claims_the_bound_only_if_the_source_has_answered_a_probe(scene:
 @pytest.mark.parametrize("is_declared_here", [True, False])
 def test_promote_claims_no_bound_if_the_source_may_commit_asynchronously(scene: Scene, is_declared_here: bool) -> None:
     """An earlier release accepted `maxLoss` with `synchronous_commit: off`, and such a source goes on committing."""
-    differences = [] if is_declared_here else ["they differ in parameter synchronous_commit (only at the source)"]
+    differences = (
+        [] if is_declared_here else ["they differ in parameter synchronous_commit (which only the source declares)"]
+    )
     play_standby(
         scene, reach={"completeMs": 2000, "maxLossMs": 5000, "isEchoed": True}, manifestDifferences=differences
     )
@@ -333,6 +335,25 @@ def test_dry_run_fails_wherever_promote_does(scene: Scene, option: str, fault: O
 def test_promote_does_not_take_its_own_seal_for_that_of_another_standby(scene: Scene) -> None:
     """Regression: it did after the seal's job had died."""
     play_standby(scene, cluster="own", promotion="own", reach={"sealedBy": "own", "maxLossMs": 10_000})
+    assert "an earlier promotion continues" in scene.type("promote", "--yes", 1)
+
+
+def test_promote_says_the_same_of_a_failed_promotion_each_time(scene: Scene) -> None:
+    """Regression: the second time, it said that the standby was promoted already."""
+    play_standby(scene, manifestDifferences=["they differ in role bob: it is kept"])
+    look = scene.operator
+    failed = {"type": "Degraded", "status": "True", "reason": "ImportFailed", "message": "cause\nrevive\nrestore"}
+    sealed: Object = {"phase": "Bootstrapping", "standby": {"source": "s3://west/demo", "seal": "sealed"}}
+    scene.operator = lambda asked: (
+        look(asked) | (sealed | {"conditions": [failed]} if scene.request().kind is RequestKind.PROMOTE else {})
+    )
+
+    first, second = scene.type("promote", "--yes", 1), scene.type("promote", "--yes", 1)
+
+    assert "the two manifests differ in role bob" in first
+    for said in (first, second):
+        assert re.search("neither side accepts writes.*\n  cause\n  revive\n  restore", said)
+    scene.write(**sealed, conditions=[])
     assert "an earlier promotion continues" in scene.type("promote", "--yes", 1)
 
 

@@ -60,7 +60,7 @@ def test_differences_are_grouped_by_what_a_promotion_does_about_them() -> None:
 
     assert found is not None
     assert [line.partition(":")[0] for line in found] == [
-        "they differ in database shop (only at the source), role Zoë (only here)",
+        "they differ in database shop (which only the source declares), role Zoë (which only the standby declares)",
         "they differ in parameter work_mem",
         "7 more parts differ",
     ]

@@ -5,13 +5,14 @@ from dataclasses import replace
 import pytest
 
 from control_plane.clusters import demo
-from control_plane.scenes import look
+from control_plane.scenes import look, with_status
 from control_plane.shipper import SOURCE
 from control_plane.world import World
 from lakebase_operator.api.bootstrap import Standby
 from lakebase_operator.api.manifest import ManifestError, parse_cluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import BEFORE_MISSING, PLANNED, SealedState
+from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX
 from lakebase_operator.plan.branch.roles import RETRY_MS
 from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.core.requests import REQUEST_MS_MAX
@@ -24,6 +25,7 @@ from lakebase_operator.plan.model import (
     ObservedJob,
     RequestKind,
     Step,
+    StoreAnswer,
     Stored,
 )
 from lakebase_operator.plan.operations.standby.identity import is_promoted_from, promoted_uuid
@@ -398,3 +400,37 @@ def test_uuid_of_a_promotion_names_its_stream() -> None:
     assert cluster == "5de95319-323a-8ced-8bbc-3b7d0d0933e9"
     assert is_promoted_from(declared, cluster)
     assert not is_promoted_from(declared.model_copy(update={"of": OTHER}), cluster)
+
+
+def test_promotion_that_fails_after_its_seal_names_the_way_without_a_loss_first() -> None:
+    """Regression: the way that loses commits came first, with an option that only the engine has."""
+    world = waiting()
+    world.ask(RequestKind.PROMOTE)
+    world.until("importing", lambda: world.status.bootstrap.import_attempts)
+    observed = look(world)
+    observed = with_status(observed, bootstrap=world.status.bootstrap.but(import_attempts=IMPORT_ATTEMPTS_MAX))
+    observed = replace(observed, store=StoreAnswer.ABSENT, description=None, jobs={})
+    [step] = [it for it in plan(world.cluster, observed).steps if isinstance(it, ImportJob)]
+    job = ObservedJob("import", step.key, JobState.FAILED, "damaged; for the commits before that, give --at 0/C0")
+
+    status = plan(world.cluster, replace(observed, jobs={"import": job})).status
+
+    cause, first, second, last = status.promotion_failure.splitlines()
+    assert cause == "the restore has failed: damaged"
+    assert ("`revive`" in first, "`promote` again" in second, "with at: 0/C0, which loses" in last) == (True,) * 3
+    assert "--at" not in status.model_dump_json()
+    assert status.is_being_promoted
+
+
+def test_seal_before_a_missing_object_says_where_the_later_commits_are() -> None:
+    """Regression: it advised a new backup, and then spoke of creating the application's database."""
+    world = waiting()
+    world.ask(RequestKind.PROMOTE)
+    world.until("sealing", lambda: world.members.stream.sealed_by)
+    said = "object 5 of the stream is missing, so later commits need a new backup; it is sealed with object 7"
+    world.jobs.by_name[STANDBY_JOB] = replace(world.jobs.by_name[STANDBY_JOB], message=said)
+
+    world.until("starting", lambda: "bootstrap: waits for PostgreSQL to start" in world.status.waiting)
+
+    assert world.status.standby is not None
+    assert world.status.standby.seal.endswith("later commits can be read only in a branch of the old source")

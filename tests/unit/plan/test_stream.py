@@ -613,3 +613,17 @@ def test_handover_whose_end_is_refused_is_cancelled_and_can_be_repeated() -> Non
     world.until("current", lambda: world.status.holds("Streaming"))
     world.ask(RequestKind.HANDOVER)
     world.until("ended", lambda: world.members.stream.is_ended)
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_sealed_source_speaks_of_lost_commits_only_without_a_handover(is_planned: bool) -> None:
+    """A revival ends the handover, so a later seal may lose commits again."""
+    world = handed_over() if is_planned else streaming()
+    world.members.stream.sealed_by, world.members.stream.is_provisional = WEST, True
+    world.until("sealed", lambda: world.status.sealed_by and world.status.reason("StreamSealed"))
+    world.rounds(5)
+
+    assert ("did not reach the standby" in world.status.model_dump_json()) is not is_planned
+    world.ask(RequestKind.REVIVE)
+    world.until("revived", lambda: not world.status.sealed_by)
+    assert not world.status.has_handed_over

@@ -33,7 +33,7 @@ from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.slot_status import SlotStatus
-from lakebase_operator.api.stream import STANDBY_PHASE, Handover, StandbyStatus, StreamStatus
+from lakebase_operator.api.stream import STANDBY_PHASE, Handover, StandbyStatus, StreamStatus, sealed_text
 from lakebase_operator.api.survival import Apart, MoveAttempts, Survives
 
 UNSEEN = {"observedGeneration": -1}
@@ -675,9 +675,25 @@ class ClusterStatus(Grants):
         )
 
     @property
+    def promotion_failure(self) -> str:
+        """The lines of `failed_promotion_text` if a promotion has failed after its seal; otherwise empty."""
+        failed = self.reason("ImportFailed")
+        return failed.message if failed is not None and self.standby is not None else ""
+
+    @property
     def sealed_by(self) -> str:
         """UUID of the standby that has taken over; empty if none is known to have."""
         return self.stream.sealed_by if self.stream else ""
+
+    @property
+    def has_handed_over(self) -> bool:
+        """Whether the standby has taken over after a handover."""
+        return self.stream is not None and self.stream.has_handed_over
+
+    @property
+    def sealed_text(self) -> str:
+        """Says why this lakebase is fenced after a seal."""
+        return sealed_text(self.sealed_by, has_handed_over=self.has_handed_over)
 
     @property
     def handover(self) -> Handover | None:

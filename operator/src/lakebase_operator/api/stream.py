@@ -1,5 +1,6 @@
 """What the shipper of `spec.backup.stream` reports, and what the status keeps of the stream, on both of its sides."""
 
+import re
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -19,6 +20,10 @@ BEFORE_MISSING = "before-missing-"
 NOT_ECHOED = (
     "the source does not answer this standby's probes: either it writes to another bucket, of which this one is a replica, "
     "and would never see the seal, or its engine is too old to answer"
+)
+PROMOTION_FAILED = (
+    "the promotion has failed after it sealed the stream, so neither side accepts writes: "
+    "this one has no database, and the source stops when it sees the seal"
 )
 HANDED_OVER = "writes have ended for a handover: promote the standby, or run `handover --cancel`"
 
@@ -65,6 +70,8 @@ class StreamStatus(OperatorModel):
     """The member that writes the stream; empty while none is needed."""
     sealed_by: str = ""
     """UUID of the lakebase that has taken over. This one is then fenced, whatever its manifest says."""
+    has_handed_over: bool = Field(default=False, exclude_if=lambda value: not value)
+    """The seal has followed a handover, so the stream has all commits."""
     revival: str = Field(default="", exclude_if=lambda value: not value)
     """The request for which the seal is being withdrawn."""
     revival_ms: int = Field(default=0, exclude_if=lambda value: not value)
@@ -114,13 +121,37 @@ class ShipperReport:
         return self.state if self.state != "shipping" or self.lag_ms is None else f"{self.lag_ms / 1000:.1f} s behind"
 
 
-def sealed_text(by: str) -> str:
+def sealed_text(by: str, *, has_handed_over: bool = False) -> str:
     """Says why a lakebase is fenced after a seal, and where its last commits are."""
+    lost = "; commits that did not reach the standby can be read in a branch, or with `export`"
     return (
-        f"the standby {by} has taken over, so this lakebase accepts no writes and makes no backups any more; "
-        "commits that did not reach the standby can be read in a branch, or with `export`. "
+        f"the standby {by} has taken over, so this lakebase accepts no writes and makes no backups any more"
+        f"{'' if has_handed_over else lost}. "
         "If that standby never started, and no lakebase was restored in its place, run `revive` here"
     )
+
+
+def restore_problem(message: str) -> str:
+    """The message of a failed restore. A field takes the place of the engine's option, which the user has never typed."""
+    return message.replace("give --at ", "give a new lakebase bootstrap.restore with at: ")
+
+
+def failed_promotion_text(message: str, *, can_revive: bool) -> str:
+    """Returns a line with the cause, and then a line for each way on, the one that loses least first."""
+    advice = re.search(r"; for the commits before that, give --at ([^;\s]+)", message)
+    cause = " ".join((message.replace(advice[0], "") if advice else message).split())
+    ways = ["Fix the cause, and create a new lakebase with bootstrap.restore from the same URL."]
+    if can_revive:
+        ways = [
+            "To lose no commit, run `revive` at the source, which then accepts writes again. Then create this standby anew.",
+            "Or fix the cause, delete this lakebase with its data, apply its manifest, and run `promote` again.",
+        ]
+    if advice:
+        ways.append(
+            f"If neither the source nor the stream can be repaired, give a new lakebase bootstrap.restore with at: {advice[1]}, "
+            "which loses all later commits."
+        )
+    return "\n".join((f"the restore has failed: {cause}", *ways))
 
 
 def other_standby_text(by: str) -> str:

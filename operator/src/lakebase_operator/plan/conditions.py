@@ -11,7 +11,7 @@ from lakebase_operator.api.branch_status import FirstError
 from lakebase_operator.api.object_storage import OBJECT_KEY
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts, ShardGrant
-from lakebase_operator.api.stream import HANDED_OVER
+from lakebase_operator.api.stream import HANDED_OVER, failed_promotion_text, restore_problem
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
@@ -127,7 +127,7 @@ def _summary(conditions: dict[str, Condition]) -> str:
     """The most important problem, in one line; empty if there is none."""
     ready, degraded = conditions["Ready"], conditions["Degraded"]
     worst = degraded if degraded.status == "True" else ready if ready.status != "True" else None
-    return f"{worst.reason}: {worst.message}".removesuffix(": ") if worst is not None else ""
+    return f"{worst.reason}: {worst.message}".removesuffix(": ").replace("\n", " ") if worst is not None else ""
 
 
 def _awaited_stream(draft: Draft) -> Condition | None:
@@ -362,21 +362,11 @@ def _degraded(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
 
 
 def _import_failure(draft: Draft, message: str) -> str:
-    """The engine's message with advice. A field takes the place of the engine's option, which the user has never typed."""
-    message, standby = (
-        message.replace("give --at ", "give a new lakebase bootstrap.restore with at: "),
-        draft.stored.standby,
-    )
-    if standby is None:
-        advice = "fix the cause, delete this lakebase and apply its manifest again"
-    elif standby.sealed is not None and standby.sealed.of:
-        advice = (
-            "fix the cause, delete this lakebase with its data, apply its manifest and run `promote` again. "
-            "Or run `revive` at the source, to write there again"
-        )
-    else:
-        advice = "fix the cause, and create a new lakebase with bootstrap.restore from the same URL"
-    return f"{message}; there is no database yet: {advice}"
+    """The engine's message with advice."""
+    if (standby := draft.stored.standby) is not None:
+        return failed_promotion_text(message, can_revive=bool(standby.sealed and standby.sealed.of))
+    advice = "fix the cause, delete this lakebase and apply its manifest again"
+    return f"{restore_problem(message)}; there is no database yet: {advice}"
 
 
 def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | None) -> _Problems:

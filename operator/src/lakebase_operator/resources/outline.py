@@ -31,7 +31,7 @@ _EFFECTS = {
     "bootstrap": "a promotion creates this manifest's database and owner, if the source lacks them",
 }
 """What a promotion does about a difference, by the first word of the part's name. `_OWN` holds for the other parts."""
-_WHERE = {"+": " (only here)", "-": " (only at the source)", "~": ""}
+_WHERE = {"+": " (which only the standby declares)", "-": " (which only the source declares)", "~": ""}
 _NOT_COMPARED = (
     "not compared, since the source has stored no readable outline of its manifest, as before its operator is upgraded. "
     "A promotion applies none of this manifest's roles and databases, but its parameters and hba count"

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from lakebase_operator.api.object_storage import OBJECT_KEY
 from lakebase_operator.api.quantities import size_text
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase
+from lakebase_operator.api.stream import PROMOTION_FAILED
 from lakebase_operator.summary.explanations import EXPLANATIONS, NORMAL, Explanation, Weight
 from lakebase_operator.summary.situation import Situation
 from lakebase_operator.summary.words import listed
@@ -41,6 +42,7 @@ class Notice:
     detail: str = ""
     """The error or the message behind it."""
     advice: str = ""
+    """A line for each alternative."""
     command: str = ""
     """A command line that goes with the advice."""
 
@@ -56,6 +58,9 @@ def notices(situation: Situation, moment: Moment) -> tuple[Notice, ...]:
     if moment.phase == DOWN:
         text = "None of its processes is running, so clients cannot connect. Its data is kept."
         return (Notice(Weight.WORK, text, advice="To start it:", command=situation.access.up),)
+    if failure := situation.status.promotion_failure:
+        cause, _, ways = failure.partition("\n")
+        return (Notice(Weight.OUTAGE, f"{PROMOTION_FAILED.capitalize()}.", cause, ways), *_operator(situation))
     found = [
         *_operator(situation),
         *_operation(situation, moment),
@@ -161,6 +166,10 @@ def _conditions(situation: Situation, moment: Moment) -> Iterator[Notice]:
         elif (condition.type, condition.reason) == ("Fenced", "Unconfirmed"):
             text = "The database is being fenced to stop all writes, but the primary may still commit."
             yield Notice(Weight.PROBLEM, text, advice="If this lasts, get the safekeepers running and reachable again.")
+        elif condition.reason == "StreamSealed" and situation.status.has_handed_over:
+            text = "A standby has taken over after a handover, so this lakebase accepts no writes."
+            advice = "Send clients to the standby. If it never started, and no lakebase was restored in its place, run `revive`."
+            yield Notice(Weight.OUTAGE, text, advice=advice)
         elif not condition.is_good and not _is_covered(condition, moment.phase):
             # A later operator may know further reasons.
             unknown = Explanation(f"The condition {condition.type} is {condition.status}: {condition.reason}.")

@@ -80,7 +80,7 @@ def summarize(situation: Situation) -> Summary:
     moment = from_status(situation.name, situation.status)
     found = notices(situation, moment)
     health, weight = _health(situation, found)
-    if moment.end:
+    if moment.end or situation.status.promotion_failure:
         return Summary(moment.name, health, weight, "", found, ())
     if situation.status.phase == STANDBY_PHASE:
         return Summary(moment.name, health, weight, "", found, (*_waiting(situation, found), *_standby(situation)))
@@ -103,6 +103,8 @@ def summarize(situation: Situation) -> Summary:
 
 def _health(situation: Situation, found: tuple[Notice, ...]) -> tuple[str, Weight | None]:
     status, worst = situation.status, found[0].weight if found else None
+    if status.is_being_promoted and status.phase != STANDBY_PHASE:
+        return "could not be promoted" if status.promotion_failure else "is being promoted", worst or Weight.WORK
     if status.phase in _HEALTH:
         return _HEALTH[status.phase], worst or Weight.WORK
     if (change := status.failover) is not None:
@@ -288,7 +290,10 @@ def _standby(situation: Situation) -> Iterator[Row]:
         yield Row("verified", ago(state.verification_ms, now_ms) if state.verification_ms else "never")
     if state.reach is not None:
         yield from (Row("manifests", line) for line in comparison_lines(state.manifest_differences))
-    yield Row("take over", "under way" if state.promotion or state.seal else situation.access.command("promote"))
+    if state.promotion or state.seal:
+        yield Row("take over", "under way")
+    elif not any(map(situation.status.reason, ("TakeoverBlocked", "OtherStandbyPromoted", "StreamUnreadable"))):
+        yield Row("take over", situation.access.command("promote"))
 
 
 def _branches(situation: Situation, moment: Moment) -> Iterator[Row]:

@@ -18,7 +18,7 @@ from lakebase_operator.api.allowed_changes import check_change, check_settings
 from lakebase_operator.api.bootstrap import STANDBY_FIXED, STANDBY_STAYS
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
-from lakebase_operator.api.stream import STANDBY_PHASE, sealed_text
+from lakebase_operator.api.stream import PROMOTION_FAILED, STANDBY_PHASE, restore_problem
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
 from lakebase_operator.cli.local.databases import apply_databases, check_databases
 from lakebase_operator.cli.person import Person
@@ -569,7 +569,9 @@ def _check_import(directory: Directory, status: ClusterStatus) -> None:
         return
     failure = Job(directory, IMPORT_JOB).failure()
     if failure is not None and failure[0].endswith(f"-{IMPORT_ATTEMPTS_MAX}"):
-        raise _ImportFailed(f"no lakebase was made: {failure[1]}")
+        if status.standby is not None:
+            raise NotReady(f"{PROMOTION_FAILED}. `{directory.command('status')}` says why, and what to do")
+        raise _ImportFailed(f"no lakebase was made: {restore_problem(failure[1])}")
 
 
 def _check_conditions(directory: Directory, status: ClusterStatus, *, is_current: bool, is_usable: bool) -> None:
@@ -637,7 +639,7 @@ def print_how_to_connect(directory: Directory) -> None:
     if status.holds("Fenced"):
         verb = "handover --cancel" if status.handover else "fence --release"
         release = f"no client can write until `{directory.command(verb)}`"
-        print(f"  fenced: {sealed_text(status.sealed_by) if status.sealed_by else release}")
+        print(f"  fenced: {status.sealed_text if status.sealed_by else release}")
         return
     option = invocation.dir_option(directory.root)
     print(f"  available: {'asleep until a client connects' if status.is_asleep else f'{status.primary} is primary'}")

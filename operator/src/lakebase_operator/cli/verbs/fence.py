@@ -2,7 +2,7 @@
 
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.api.stream import HANDED_OVER, sealed_text
+from lakebase_operator.api.stream import HANDED_OVER
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.user_messages import CommandFailed
@@ -16,7 +16,7 @@ def fence(target: Target, person: Person, *, release: bool) -> None:
     target.check_running()
     only_lakebase(target, "fence")
     if release and ((before := target.read_status()).sealed_by or before.handover):
-        raise CommandFailed(sealed_text(before.sealed_by) if before.sealed_by else HANDED_OVER)
+        raise CommandFailed(before.sealed_text if before.sealed_by else HANDED_OVER)
     generation, deadline = target.declare_fenced(not release), person.seconds() + FENCE_SECONDS
     while not (text := confirmation(status := target.read_status(), generation, release=release)):
         if person.seconds() > deadline:

@@ -3,7 +3,7 @@
 import uuid
 
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.api.stream import HandoverPhase, sealed_text
+from lakebase_operator.api.stream import HandoverPhase
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, no_standby, only_lakebase
@@ -20,7 +20,7 @@ def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, time
     status = lakebase.read_status()
     no_standby(lakebase, status)
     if status.sealed_by:
-        raise CommandFailed(sealed_text(status.sealed_by))
+        raise CommandFailed(status.sealed_text)
     if status.stream is None:
         raise CommandFailed(f"{lakebase.name} has no stream that a standby could follow: set spec.backup.stream")
     if cancel:
@@ -47,7 +47,7 @@ def _carry_out(lakebase: Target, person: Person, kind: RequestKind, timeout: flo
         if status.refusal is not None and status.refusal.request == request.id:
             raise CommandFailed(f"{lakebase.name} stays as it was: {status.refusal.problem}")
         if status.sealed_by and kind is RequestKind.CANCEL_HANDOVER:
-            raise CommandFailed(f"too late: {sealed_text(status.sealed_by)}")
+            raise CommandFailed(f"too late: {status.sealed_text}")
         if is_taken and _is_done(lakebase, status, kind):
             return
         if not is_taken and person.seconds() - began > ANSWER_SECONDS and withdraw(lakebase, person, request):

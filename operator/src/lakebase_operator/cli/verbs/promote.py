@@ -12,6 +12,7 @@ from lakebase_operator.api.stream import (
     LIMIT_DEFERRED,
     NOT_ECHOED,
     PLANNED,
+    PROMOTION_FAILED,
     STANDBY_PHASE,
     StandbyStatus,
     StreamReach,
@@ -42,6 +43,9 @@ def promote(
     if lakebase.accepted_spec().standby is None:
         raise CommandFailed(f"{lakebase.name} has no spec.standby: to make a replica the primary, use `switchover`")
     status = lakebase.read_status()
+    _check_not_failed(status)
+    if status.is_being_promoted:
+        raise CommandFailed(_under_way(lakebase))
     if status.identity is not None or (status.standby is not None and status.standby.seal):
         raise CommandFailed(f"{lakebase.name} was promoted already: see `{lakebase.command('status')}`")
     state = _look(lakebase, person, timeout)
@@ -74,6 +78,15 @@ def promote(
         person.tell(line)
 
 
+def _check_not_failed(status: ClusterStatus) -> None:
+    if status.promotion_failure:
+        raise CommandFailed("\n  ".join((PROMOTION_FAILED, *status.promotion_failure.splitlines())))
+
+
+def _under_way(lakebase: Target) -> str:
+    return f"an earlier promotion continues in the background: see `{lakebase.command('status')}`"
+
+
 def _look(lakebase: Target, person: Person, timeout: float) -> StandbyStatus:
     """Has the stream read. Raises: CommandFailed, also if an earlier promotion is still under way."""
     state = lakebase.read_status().standby
@@ -81,7 +94,7 @@ def _look(lakebase: Target, person: Person, timeout: float) -> StandbyStatus:
         state = _ask(lakebase, person, RequestKind.LOOK, timeout, _has_looked).standby
     assert state is not None, "the standby has just looked"
     if state.promotion:
-        raise CommandFailed(f"an earlier promotion continues in the background: see `{lakebase.command('status')}`")
+        raise CommandFailed(_under_way(lakebase))
     return state
 
 
@@ -151,8 +164,7 @@ def _ask(
     for status, is_taken in follow(lakebase, person, request):
         if status.refusal is not None and status.refusal.request == request.id:
             raise CommandFailed(f"{lakebase.name} was not promoted: {status.refusal.problem}")
-        if failed := status.reason("ImportFailed"):
-            raise CommandFailed(f"the stream is sealed, but the restore has failed: {failed.message}")
+        _check_not_failed(status)
         if is_taken and is_done(status):
             return status
         if not is_taken and person.seconds() - began > ANSWER_SECONDS and withdraw(lakebase, person, request):
@@ -207,7 +219,7 @@ def _losses(state: StandbyStatus, *, may_evade: bool) -> Iterator[str]:
     elif reach.max_loss_ms:
         loss = "" if reach.has_gap else f", and at most {limit} of commits are lost"
         yield f"the source has maxLoss: {limit}, for which the promotion waits. Then only this lakebase writes{loss}"
-        yield "that does not hold if maxLoss was removed there while the source could not reach that bucket"
+        yield "the source may go on writing, though, if its maxLoss was removed while it could not reach the bucket"
     elif state.lag_ms is None or state.lag_ms >= _LIVE_MS_MAX:
         yield "a source that cannot reach that bucket goes on accepting writes: keep its clients away"
 
@@ -231,7 +243,10 @@ def _logins(lakebase: Target, state: StandbyStatus) -> Iterator[str]:
 
 
 def _manifests(state: StandbyStatus) -> Iterator[str]:
-    return (f"the two manifests: {line}" for line in comparison_lines(state.manifest_differences))
+    return (
+        f"the two manifests {line.removeprefix('they ')}" if line.startswith("they ") else f"the two manifests: {line}"
+        for line in comparison_lines(state.manifest_differences)
+    )
 
 
 def _left_to_do(status: ClusterStatus) -> Iterator[str]:

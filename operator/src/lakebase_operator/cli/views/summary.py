@@ -33,8 +33,8 @@ def _notice(notice: Notice, width: int | None) -> Iterator[Text]:
     yield _row("now" if notice.weight is Weight.WORK else "problem", notice.text, width, _STYLES[notice.weight])
     if notice.detail:
         yield _row("detail", notice.detail, width)
-    if notice.advice:
-        yield _row("to do", notice.advice, width)
+    for number, line in enumerate(notice.advice.splitlines()):
+        yield _row("" if number else "to do", line, width)
     if notice.command:
         # Never wrapped: a command that has a line break cannot be pasted.
         yield _row("", notice.command, None)

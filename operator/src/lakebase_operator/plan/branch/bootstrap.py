@@ -7,7 +7,7 @@ Each part leaves alone what already exists, and says what it waits for.
 from dataclasses import replace
 
 from lakebase_operator.api.status import Condition, Configuration, SafekeeperGrant
-from lakebase_operator.api.stream import SealedState
+from lakebase_operator.api.stream import SealedState, restore_problem
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.lost_page_servers import PAGE_SERVER_SILENT_MS_MAX, is_attaching
 from lakebase_operator.plan.branch.preparation import first_start
@@ -127,7 +127,9 @@ def _import(draft: Draft, job: ObservedJob | None) -> None:
         draft.grant(identity=identity, bootstrap=state)
     else:
         what = "import" if draft.spec.bootstrap.restore is None else "restore"
-        draft.wait(f"bootstrap: the {what} failed {attempts} times: {job.message if job else 'see its log'}")
+        draft.wait(
+            f"bootstrap: the {what} failed {attempts} times: {restore_problem(job.message) if job else 'see its log'}"
+        )
 
 
 def _was_interrupted(job: ObservedJob | None) -> bool:
@@ -255,7 +257,7 @@ def _declare(draft: Draft, job: ObservedJob | None) -> None:
             draft.event("Imported", imported)
         return
     if held_by(draft, Work.USE_PRIMARY) or not has_primary(draft):
-        draft.wait("bootstrap: waits for PostgreSQL to start, to create the application's database")
+        draft.wait("bootstrap: waits for PostgreSQL to start")
         return
     failed = [outcome.message for outcome in declarations(draft) if outcome.message]
     if failed:

@@ -41,14 +41,15 @@ def notice_seal(draft: Draft, _log: Log) -> None:
         elif request := pending_request(draft, RequestKind.REVIVE):
             _begin_revival(draft, stored.stream, request)
         elif request := pending_request(draft, *(kind for kind in RequestKind if kind not in _READING)):
-            refuse(draft, request, sealed_text(stored.sealed_by))
+            refuse(draft, request, stored.sealed_text)
             # This ends the plan: later recipes would advise to release the fence.
             draft.grant(last_request=request.id)
     elif report is not None and report.sealed_by:
         url = stored.stream.url if stored.stream else ""
         sealed = StreamStatus(url=url, sealed_by=report.sealed_by, max_loss_ms=report.max_loss_ms)
-        draft.grant(stream=sealed.but(cancelled=report.handover))
-        draft.event("StreamSealed", sealed_text(report.sealed_by), warning=True)
+        has_ended = stored.handover is not None and stored.handover.phase is HandoverPhase.ENDED
+        draft.grant(stream=sealed.but(cancelled=report.handover, has_handed_over=has_ended))
+        draft.event("StreamSealed", sealed_text(report.sealed_by, has_handed_over=has_ended), warning=True)
     elif request := pending_request(draft, RequestKind.REVIVE):
         refuse(draft, request, "this lakebase has seen no seal in its stream")
 
@@ -76,7 +77,7 @@ def _follow_revival(draft: Draft, state: StreamStatus) -> None:
             # A shipper that has seen the seal reads the stream no more.
             draft.wait(f"the revival waits until {name} is removed")
             return
-        draft.grant(stream=ended.but(sealed_by="", cancelled=number))
+        draft.grant(stream=ended.but(sealed_by="", has_handed_over=False, cancelled=number))
         draft.event("Revived", f"the standby {state.sealed_by} never started, and its seal is withdrawn")
     elif job is not None or draft.since_ms(state.revival_ms) >= JOB_MS_MAX:
         why = _why_not_revived(engine_words(job.message)) if job else "the job did not end: ask again"

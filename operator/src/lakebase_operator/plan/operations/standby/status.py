@@ -44,7 +44,7 @@ def _streaming(draft: Draft, log: Log) -> list[Condition]:
         )
         return [Condition.of(STREAMING, False, "SealedButPaused", text)]
     if stored.sealed_by:
-        return [Condition.of(STREAMING, False, "StreamSealed", sealed_text(stored.sealed_by))]
+        return [Condition.of(STREAMING, False, "StreamSealed", stored.sealed_text)]
     if stored.handover is not None:
         return [Condition.of(STREAMING, False, "HandingOver", HANDED_OVER)]
     if stream_store(draft.spec) is None:

@@ -242,7 +242,10 @@ def _follow_seal(draft: Draft, declared: Standby, state: StandbyStatus) -> Stand
     job = follow_job(draft, STANDBY_JOB, seal if is_in_time or STANDBY_JOB in draft.observed.jobs else None)
     if job is not None and job.state is JobState.SUCCEEDED:
         state = state.but(sealed=_sealed_state(state, job.message))
-        return _sealed(draft, state, job.message.partition("; it is sealed")[0][:REASON_CHARACTERS] or "it is sealed")
+        # The engine's advice is for a stream that goes on.
+        said = job.message.partition("; it is sealed")[0]
+        said = said.replace("need a new backup", "can be read only in a branch of the old source")
+        return _sealed(draft, state, said[:REASON_CHARACTERS] or "it is sealed")
     if job is None and is_in_time:
         return state
     # Not tried again: a promotion that succeeded hours later would be a surprise. The look tells whether the seal has arrived.
