@@ -75,7 +75,7 @@ def test_entries_of_an_earlier_release_are_noted_in_the_database_once_and_not_ap
     world = World(demo(databases=[{"name": "reports", "ensure": "absent"}]))
     world.rounds(150)
 
-    world.reset_status(world.host, world.host.stored.status.but(ledger_serial=0))
+    world.reset_status(world.host, world.status.but(ledger_serial=0))
 
     [step] = [it for it in world.rounds(20) if isinstance(it, DeclareRoles)]
     assert (step.entries, [it.name for it in step.in_force]) == ((), ["reports"])

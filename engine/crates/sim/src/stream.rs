@@ -447,11 +447,8 @@ impl World {
             return Err(format!("a hole between {last:?} and {header:?}"));
         }
         match (last.kind, header.kind) {
-            (Kind::Seal { .. }, Kind::Seal { .. } | Kind::Cancel) if last.is_provisional_seal() => {
-                if header.is_provisional_seal() {
-                    self.count(Case::SealReplaced);
-                }
-            }
+            _ if last.is_provisional_seal() && header.is_provisional_seal() => self.count(Case::SealReplaced),
+            (Kind::Seal { .. }, Kind::Seal { .. } | Kind::Cancel) if last.is_provisional_seal() => {}
             (Kind::Seal { .. }, _) | (Kind::End, Kind::Wal) => {
                 return Err(format!("{header:?} follows {:?}", last.kind));
             }
