@@ -1,7 +1,6 @@
 """The UUID that a standby gets at its promotion. It goes into the seal, and into the certificate authority."""
 
 from hashlib import sha256
-from uuid import UUID
 
 from lakebase_operator.api.bootstrap import Standby
 
@@ -28,7 +27,8 @@ def is_promotion_of(declared: Standby, resource_uid: str, cluster: str) -> bool:
 
 def probe_uuid(declared: Standby, resource_uid: str) -> str:
     """Names a standby's probes. Equal URLs and endpoints may be different buckets in two regions, so the resource counts, too."""
-    return str(UUID(bytes=sha256(f"{resource_uid} {declared.source} {declared.endpoint}".encode()).digest()[:16]))
+    own = sha256(f"{resource_uid} {declared.source} {declared.endpoint}".encode()).hexdigest()
+    return f"{own[:8]}-{own[8:12]}-{own[12:16]}-{own[16:20]}-{own[20:32]}"
 
 
 def _of_resource(uid: str) -> str:
