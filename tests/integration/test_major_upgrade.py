@@ -91,7 +91,9 @@ def backups() -> Iterator[str]:
 @pytest.fixture(scope="module")
 def lakebase(backups: str) -> Iterator[LocalLakebase]:
     """Has one shard at first, and the rows of `SCHEMA`. Each test leaves it on 17."""
-    made = LocalLakebase(shards=1, parameters=LOGICAL, environment=upgradable_environment(), major=17)
+    # With lists of lengths, as a large lakebase has them: the upgrade has to enter the new catalogs there.
+    environment = upgradable_environment() | {"LAKEBASE_TEST_LENGTH_LISTS": "1"}
+    made = LocalLakebase(shards=1, parameters=LOGICAL, environment=environment, major=17)
     made.change(backup={"to": {"url": backups}, "schedule": "0 0 29 2 *", "prove": "never"})
     with made:
         with made.connect() as connection:

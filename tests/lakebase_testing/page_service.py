@@ -50,6 +50,8 @@ class PageServiceSettings:
     freeze_interval: str = "5s"
     # The size of compacted layers, and of the pieces in which a copied database is written.
     layer_bytes_target: str = "128MiB"
+    # These small shards keep lists of lengths like large ones. Those that the operator starts cover the way without lists.
+    length_lists_from_bytes: str = "0B"
     # The memory for blocks of layers and for finished pages, half each.
     block_cache_bytes: str = "64MiB"
     # The maximum of the random delay for each batch of WAL.
@@ -140,6 +142,7 @@ block_cache_bytes = "{self.settings.block_cache_bytes}"
 freeze_bytes = "{self.settings.freeze_bytes}"
 freeze_interval = "{self.settings.freeze_interval}"
 layer_bytes_target = "{self.settings.layer_bytes_target}"
+length_lists_from_bytes = "{self.settings.length_lists_from_bytes}"
 test_ingest_delay_ms = {self.settings.ingest_delay_ms}
 {"test_stall_compaction = true" if self.settings.stall_compaction else ""}
 

@@ -455,16 +455,8 @@ pub fn image_keys(
     count_max: usize,
     indexes: &impl Indexes,
 ) -> Result<Vec<Key>, PlanError> {
-    let mut layers = BTreeSet::new();
-    for partition in map.partitions_in(keys) {
-        let image = partition.image_at(lsn);
-        layers.extend(image.map(|(_, id)| id));
-        let after = image.map_or(Lsn::INVALID, |(lsn, _)| lsn);
-        let above = partition.deltas.range((core::ops::Bound::Excluded(after), core::ops::Bound::Unbounded));
-        layers.extend(above.filter(|(_, (after, _))| *after < lsn).map(|(_, (_, id))| *id));
-    }
     let mut found = BTreeSet::new();
-    for layer in layers.into_iter().filter_map(|piece| map.piece(piece)) {
+    for layer in map.layers_at(keys, lsn) {
         let index = indexes.index(layer.id).ok_or(PlanError::IndexNeeded(layer.id))?;
         let (mine, lsn) = (layer.keys.intersection(&keys), lsn.min(layer.lsns.through));
         let here = index.keys_from(mine.begin).take_while(|(key, _)| *key < mine.end);

@@ -97,6 +97,7 @@ pub fn derive(parents: &[Manifest], heir: ShardId, range: HashRange) -> Result<M
         next_layer: 1,
         map_version: parents.iter().map(|parent| parent.map_version).fold(0, u64::max),
         knows_branches: parents.iter().any(|parent| parent.knows_branches),
+        has_length_lists: parents.iter().any(|parent| parent.has_length_lists),
         layers: pieces.collect(),
         ..**slowest
     })

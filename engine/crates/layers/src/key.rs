@@ -13,7 +13,7 @@ pub const KEY_BYTES: usize = 22;
 /// A key. Its fields are big-endian, so that keys sort as their bytes do: `hash u32, kind u8, tablespace u32, database u32,
 /// relation u32, fork u8, block u32`.
 ///
-/// The hash is that of relation number and stripe (`docs/formats/layers.md`); all metadata but notes has the hash 0.
+/// The hash is that of relation number and stripe (`docs/formats/layers.md`); all metadata but notes and lists of lengths has the hash 0.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key([u8; KEY_BYTES]);
 
@@ -70,6 +70,8 @@ pub enum Metadata {
     Notes { hash: u32, topic: u8 },
     /// A logical replication slot, by a hash of its name.
     Slot(u64),
+    /// A list of the lengths of stripes, at the first hash of the part of the hash space that it covers.
+    Lengths { hash: u32 },
 }
 
 /// The SLRUs whose contents are in WAL.
@@ -108,6 +110,7 @@ mod metadata {
     pub const ADVISORY: u8 = 5;
     pub const NOTES: u8 = 6;
     pub const SLOT: u8 = 7;
+    pub const LENGTHS: u8 = 8;
 }
 
 /// How relations are divided into stripes, runs of blocks that lie on one shard. Fixed for the life of a lakebase
@@ -180,6 +183,7 @@ impl Key {
             Metadata::Origin(id) => (metadata::ORIGIN, [0, 0, u32::from(id)]),
             Metadata::Advisory(id) => (metadata::ADVISORY, [0, 0, id]),
             Metadata::Slot(number) => (metadata::SLOT, [0, (number >> 32) as u32, number as u32]),
+            Metadata::Lengths { hash } => return Key::compose(hash, kind::METADATA, [0; 3], metadata::LENGTHS, 0),
             Metadata::Notes { hash, topic } => {
                 return Key::compose(hash, kind::METADATA, [0, 0, topic.into()], metadata::NOTES, 0);
             }
@@ -249,6 +253,7 @@ impl Key {
                 metadata::ORIGIN => Metadata::Origin(relation as u16),
                 metadata::ADVISORY => Metadata::Advisory(relation),
                 metadata::SLOT => Metadata::Slot(u64::from(database) << 32 | u64::from(relation)),
+                metadata::LENGTHS => Metadata::Lengths { hash: self.hash() },
                 metadata::NOTES => Metadata::Notes { hash: self.hash(), topic: relation as u8 },
                 _ => return Err(UnknownKey),
             }),

@@ -15,9 +15,9 @@ use crate::{
     key::{HashRange, KEY_BYTES, Key, KeyRange},
 };
 
-/// The highest version that can be read. A shard writes the lowest that it can: 4 if its major is not 17, else 3 if its
-/// lakebase has branches, else 2 if it took part in a split or merge, else 1.
-pub const MANIFEST_VERSION: u16 = 4;
+/// The highest version that can be read. A shard writes the lowest that it can: 5 if it has lists of lengths, else 4 if its major
+/// is not 17, else 3 if its lakebase has branches, else 2 if it took part in a split or merge, else 1.
+pub const MANIFEST_VERSION: u16 = 5;
 /// The most layers that a manifest names. Their manifest has 120 MB; compaction leaves far fewer. A shard with more has to be
 /// compacted or split before it can write another manifest.
 pub const MANIFEST_LAYERS_MAX: usize = 1 << 20;
@@ -30,7 +30,7 @@ const MAP_VERSION_BYTES: usize = 8;
 const SOURCE_BYTES: usize = 32;
 const LAYER_BYTES: usize = 112;
 const CHECKSUM_BYTES: usize = 4;
-/// The flags. Only version 4 has the second one.
+/// The flags. The second one exists from version 4 on.
 const HAS_CHECKSUMS: u8 = 1;
 const KNOWS_BRANCHES: u8 = 2;
 
@@ -69,6 +69,9 @@ pub struct Manifest {
     /// Whether the shard may share layers with other branches. The format is then version 3, so that an engine that knows no
     /// branches refuses the shard instead of removing their layers.
     pub knows_branches: bool,
+    /// Whether the layers may have lists of lengths ([`crate::Metadata::Lengths`]). The format is then version 5, so that an engine
+    /// that knows no lists refuses the shard instead of changing lengths without them.
+    pub has_length_lists: bool,
     /// The layers, each piece once. Layers of other shards and branches may be among them. [`Manifest::decode`] sorts them by
     /// their identities.
     pub layers: Vec<LayerDescription>,
@@ -225,6 +228,7 @@ impl Manifest {
 
     fn version(&self) -> u16 {
         match (self.knows_branches, self.map_version) {
+            _ if self.has_length_lists => 5,
             _ if self.major.stated().is_some() => 4,
             (true, _) => 3,
             (false, 1..) => 2,
@@ -296,7 +300,7 @@ fn decode_header(header: &[u8], version: u16) -> Result<(Manifest, u32, u32), Ma
         return Err(ManifestError::Malformed("flags"));
     }
     let stated = u32::from(fields.u8()?);
-    let major = PgMajor::of_stated((version > 3).then_some(stated))?;
+    let major = PgMajor::of_stated((version == 4 || version > 4 && stated != 0).then_some(stated))?;
     let shard = ShardId(fields.u32()?);
     let log = LogId { cluster: ClusterId(fields.array()?), branch: BranchId(fields.array()?) };
     let generation = ShardGeneration(fields.u64()?);
@@ -340,6 +344,7 @@ fn decode_header(header: &[u8], version: u16) -> Result<(Manifest, u32, u32), Ma
         next_layer,
         map_version,
         knows_branches: version == 3 || flags & KNOWS_BRANCHES != 0,
+        has_length_lists: version == 5,
         layers: Vec::new(),
     };
     Ok((manifest, sources, count))

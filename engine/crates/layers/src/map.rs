@@ -8,6 +8,7 @@ use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
+use core::ops::Bound;
 
 use pgtypes::Lsn;
 use thiserror::Error;
@@ -120,6 +121,19 @@ impl LayerMap {
     /// All layers, a cut one once for each of its pieces. Together with [`LayerMap::horizon`] they are what a manifest stores of the map.
     pub fn layers(&self) -> impl Iterator<Item = &LayerDescription> + '_ {
         self.layers.values()
+    }
+
+    /// The layers that reads of `keys` as of `lsn` may need: the newest images up to there, and the delta layers above them.
+    pub fn layers_at(&self, keys: KeyRange, lsn: Lsn) -> impl Iterator<Item = &LayerDescription> + '_ {
+        let mut pieces = BTreeSet::new();
+        for partition in self.partitions_in(keys) {
+            let image = partition.image_at(lsn);
+            pieces.extend(image.map(|(_, id)| id));
+            let after = image.map_or(Lsn::INVALID, |(lsn, _)| lsn);
+            let above = partition.deltas.range((Bound::Excluded(after), Bound::Unbounded));
+            pieces.extend(above.filter(|(_, (after, _))| *after < lsn).map(|(_, (_, id))| *id));
+        }
+        pieces.into_iter().filter_map(|piece| self.piece(piece))
     }
 
     /// The first piece of a layer: enough to find and check its file.

@@ -300,17 +300,15 @@ async fn sizes(owner: &Owner, session: &Session, request: GetSizes) -> Result<()
     if owner.files.has_lost() {
         // Ingest may lack lengths that are in a lost layer, or hold greater ones for them. So look into the layers first: this
         // fails if one that is needed is lost.
-        owner.lookup.keys_at(lsn, KeyClass::StripeSizes, false).await.map_err(|fault| failure_of(&fault))?;
+        let unlisted = owner.lookup.listed_at(lsn).await.map_err(|fault| failure_of(&fault))?.unlisted;
+        owner.lookup.length_keys_in(&unlisted, lsn, false).await.map_err(|fault| failure_of(&fault))?;
         owner.lookup.check_unreadable().await.map_err(|fault| failure_of(&fault))?;
     }
     if owner.positions.applied() <= lsn {
         let ingest = owner.intake.ingest();
         entries.extend(ingest.sizes().map(|(of, size)| entry(of, size.length)));
     } else {
-        let keys = owner.lookup.keys_at(lsn, KeyClass::StripeSizes, false).await.map_err(|fault| failure_of(&fault))?;
-        for (key, value) in owner.lookup.values_of(&keys, lsn).await.map_err(|fault| failure_of(&fault))? {
-            let size = shard::StripeSize::from_bytes(&value);
-            let size = size.map_err(|error| (PageErrorCode::Internal, format!("{key:?}: {error}")))?;
+        for (key, size) in owner.lookup.lengths_at(lsn).await.map_err(|fault| failure_of(&fault))? {
             if let Ok(KeyKind::StripeSize { relation, fork, stripe }) = key.kind() {
                 entries.push(entry(StripeOf { relation, fork, stripe }, size.length));
             }

@@ -115,7 +115,7 @@ pub struct Status {
     /// Whether this owner has written a manifest, has no lost layer, and has fetched what it needs to take over readers.
     #[serde(default)]
     pub is_ready: bool,
-    /// Bytes of layers that an heir has yet to fetch.
+    /// Bytes of layers that an heir has yet to fetch before it is ready.
     #[serde(default)]
     pub cold_bytes: u64,
     /// Bytes of layers that only the backup has from which the lakebase was restored; once 0, it stays so. `None` if it is unknown,

@@ -24,13 +24,10 @@ use crate::{
     owner::{Owner, Parts},
     ownership::ownership_lost,
     process::Process,
-    read::ReadFault,
+    read::{INDEXES_AT_A_TIME, ReadFault},
     start_error::StartError,
     state::{KeyClass, State},
 };
-
-/// Number of indexes that are loaded at once.
-const INDEXES_AT_A_TIME: usize = 16;
 
 /// Number of lengths and metadata values that are loaded at once.
 const VALUES_AT_A_TIME: usize = 256;
@@ -128,7 +125,10 @@ pub async fn attach(
         // Days of history have far more indexes than the newest pages need, and a start would wait for them.
         layers = owner.state.borrow().needed_layers(owner.lookup.attached_at()).map(|layer| layer.id).collect();
     }
-    load_indexes(&owner, layers.into_iter().collect()).await?;
+    // A shard with lists needs few indexes to start, and loads the others while it serves (`warm.rs`).
+    if !owner.intake.has_length_lists() {
+        load_indexes(&owner, layers.into_iter().collect()).await?;
+    }
     let spare_blocks = if is_new_branch { SPARE_BLOCKS_MAX.min(block_bytes / PAGE_BYTES as u64) } else { 0 };
     load_ingest(&owner, spare_blocks).await?;
     let standing = owner.storage.machine().standing();
@@ -285,11 +285,25 @@ async fn load_ingest(owner: &Owner, mut spare_blocks: u64) -> Result<(), StartEr
     let lsn = owner.lookup.attached_at();
     let ingest = RefCell::new(Ingest::new(owner.striping, owner.range()));
     let can_go_on = Cell::new(true);
+    let unreadable = |fault: ReadFault| StartError::Internal(format!("the lists of lengths: {fault}"));
+    let listed = until_read(owner, || owner.lookup.listed_at(lsn)).await?.map_err(unreadable)?;
+    for (key, size) in listed.lengths {
+        ingest
+            .borrow_mut()
+            .load(key, &size.to_bytes())
+            .map_err(|error| unreadable(ReadFault::Internal(error.to_string())))?;
+    }
     for wanted in [KeyClass::StripeSizes, KeyClass::Metadata] {
         if wanted == KeyClass::Metadata && owner.range().begin != 0 {
             continue;
         }
-        let keys = until_read(owner, || owner.lookup.keys_at(lsn, wanted, true)).await?.unwrap_or_default();
+        let keys = match wanted {
+            KeyClass::StripeSizes => {
+                until_read(owner, || owner.lookup.length_keys_in(&listed.unlisted, lsn, true)).await?
+            }
+            _ => until_read(owner, || owner.lookup.keys_at(lsn, wanted, true)).await?,
+        };
+        let keys = keys.unwrap_or_default();
         for some in keys.chunks(VALUES_AT_A_TIME) {
             owner.lookup.prefetch_scattered(some, lsn, &mut spare_blocks).await;
             let loads = some.iter().map(|key| async {
@@ -323,7 +337,7 @@ async fn load_ingest(owner: &Owner, mut spare_blocks: u64) -> Result<(), StartEr
             futures_util::future::join_all(loads).await.into_iter().collect::<Result<(), StartError>>()?;
         }
     }
-    owner.intake.start_from(ingest.into_inner());
+    owner.intake.start_from(ingest.into_inner(), listed.parts);
     let state = owner.state.borrow();
     let lost = owner.files.lost();
     let lacks_index = !lost.is_empty()

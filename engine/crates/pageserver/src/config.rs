@@ -134,6 +134,11 @@ pub struct IngestConfig {
     #[serde(deserialize_with = "size")]
     #[schemars(with = "SizeText")]
     pub layer_bytes_target: u64,
+    /// From this size of its relations on, a shard keeps lists of their lengths, so that starts do not look into every layer. Each
+    /// file, and each 16 MiB of it, counts 512 KiB more. Preview 4 and earlier cannot open the shard from then on.
+    #[serde(deserialize_with = "size")]
+    #[schemars(with = "SizeText")]
+    pub length_lists_from_bytes: u64,
     /// Only for tests of lag: each batch of WAL is delayed by a random time up to this.
     pub test_ingest_delay_ms: u64,
     /// Only for tests of lag: nothing is compacted in the background, and ingest waits for compaction without a time limit.
@@ -142,11 +147,14 @@ pub struct IngestConfig {
 
 impl Default for IngestConfig {
     fn default() -> Self {
+        // For tests of small lakebases whose configuration the operator writes. A release ignores the variable.
+        let is_always_listing = cfg!(debug_assertions) && std::env::var_os("LAKEBASE_TEST_LENGTH_LISTS").is_some();
         Self {
             freeze_bytes: 64 << 20,
             freeze_interval: Duration::from_secs(60),
             backlog_bytes_max: 4 << 30,
             layer_bytes_target: 128 << 20,
+            length_lists_from_bytes: if is_always_listing { 0 } else { 8 << 30 },
             test_ingest_delay_ms: 0,
             test_stall_compaction: false,
         }

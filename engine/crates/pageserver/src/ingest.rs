@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 use filter::Batch;
 use layers::{Key, LayerKind, PutError};
 use pgtypes::Lsn;
+use shardstore::ShardMachine;
 
 use crate::{intake::COPIES_MAX, owner::Owner};
 
@@ -69,6 +70,10 @@ impl Owner {
         }
         self.until_room().await?;
         self.until_merged().await;
+        self.intake.begin_length_lists(!self.storage.holds_uploads())?;
+        if self.intake.has_length_lists() && !self.storage.manifest().has_length_lists {
+            self.storage.tell(ShardMachine::handle_length_lists);
+        }
         for (number, item) in batch.items.into_iter().enumerate() {
             // Skips records that were ingested before the connection broke within this batch.
             if item.end > self.positions.applied() {

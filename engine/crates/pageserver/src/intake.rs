@@ -10,9 +10,13 @@ use std::{
 };
 
 use filter::Item;
-use layers::{Key, ValueKind};
+use layers::{Key, Striping, ValueKind};
+use pgformat::PAGE_BYTES;
 use pgtypes::{FrameSummary, Instant, Lsn};
-use shard::{Advisory, AdvisoryError, Ingest, IngestCause, NoteTaker};
+use shard::{
+    Advisory, AdvisoryError, Ingest, IngestCause, ListPart, ListRecords, NoteTaker, StripeOf, begin_lists,
+    end_shared_list,
+};
 
 use crate::{
     faults::Faults, ingest::IngestError, owner::Shared, positions::Positions, process::Process, state::State,
@@ -31,8 +35,12 @@ const VALUES_MAX: usize = layers::VALUES_MAX as usize / 2;
 /// of a copy passes through all of them.
 pub const COPIES_MAX: usize = 64;
 
+/// Without lists, a start reads each length by itself, which costs about as much as the index of this many pages.
+const BLOCKS_PER_LENGTH: u64 = 64;
+
 pub struct Intake {
     process: Arc<Process>,
+    striping: Striping,
     state: Rc<RefCell<State>>,
     positions: Rc<Positions>,
     tasks: Rc<Tasks>,
@@ -43,11 +51,16 @@ pub struct Intake {
     /// Since when the open layer covers a position, with or without values.
     open_since: Cell<Option<Instant>>,
     has_frozen: Cell<bool>,
+    has_length_lists: Cell<bool>,
+    /// The parts of the hash space whose lists of lengths are stored.
+    listed: RefCell<Vec<ListPart>>,
+    /// Whether [`Intake::begin_length_lists`] has something to check: at the start, and once for each layer until there are lists.
+    are_lists_due: Cell<bool>,
 }
 
 impl Intake {
     /// An intake that knows no lengths and no metadata until [`Intake::start_from`].
-    pub fn new(shared: &Shared) -> Intake {
+    pub fn new(shared: &Shared, has_length_lists: bool) -> Intake {
         let Shared { process, striping, state, positions, tasks, faults, .. } = shared.clone();
         Intake {
             ingest: RefCell::new(Ingest::new(striping, process.config.range())),
@@ -55,6 +68,10 @@ impl Intake {
             advisories: RefCell::default(),
             open_since: Cell::default(),
             has_frozen: Cell::default(),
+            has_length_lists: Cell::new(has_length_lists),
+            listed: RefCell::default(),
+            are_lists_due: Cell::new(true),
+            striping,
             process,
             state,
             positions,
@@ -63,9 +80,46 @@ impl Intake {
         }
     }
 
-    /// Takes the lengths and the metadata that were loaded from the layers.
-    pub fn start_from(&self, loaded: Ingest) {
+    /// Takes the lengths and the metadata that were loaded from the layers, and the parts whose lengths came from lists.
+    pub fn start_from(&self, loaded: Ingest, listed: Vec<ListPart>) {
         self.ingest.replace(loaded);
+        self.listed.replace(listed);
+    }
+
+    /// Whether the layers may have lists of lengths.
+    pub fn has_length_lists(&self) -> bool {
+        self.has_length_lists.get()
+    }
+
+    /// Stores the lists of lengths that a large shard lacks, unless lengths are unknown because a layer is lost. Call it before the
+    /// records of a batch that advances the shard.
+    pub fn begin_length_lists(&self, knows_all_lengths: bool) -> Result<(), IngestError> {
+        if !self.positions.is_between_batches() || !self.are_lists_due.take() {
+            return Ok(());
+        }
+        let (ingest, config) = (self.ingest.borrow(), &self.process.config);
+        let blocks: u64 = ingest.sizes().map(|(_, size)| u64::from(size.length) + BLOCKS_PER_LENGTH).sum();
+        if !self.has_length_lists() && blocks * (PAGE_BYTES as u64) < config.ingest.length_lists_from_bytes {
+            return Ok(());
+        }
+        self.has_length_lists.set(true);
+        // No record ends here, so this position has the lengths of the last record, and is before every change of the next one.
+        let lsn = self.positions.ingested().advance(1);
+        // The batch has begun: the open layer must not be frozen at this position.
+        self.positions.set_applied(lsn);
+        let mut refused = None;
+        {
+            let mut state = self.state.borrow_mut();
+            let mut put = putter(&mut state, &mut refused);
+            end_shared_list(config.range(), lsn, &mut put);
+            let is_missing = |part: &ListPart| part.is_within(config.range()) && !self.listed.borrow().contains(part);
+            let missing: Vec<ListPart> = ListPart::overlapping(config.range()).filter(is_missing).collect();
+            if knows_all_lengths && !missing.is_empty() {
+                let key = |of: StripeOf| self.striping.stripe_size(of.relation, of.fork, of.stripe);
+                begin_lists(&missing, ingest.sizes().map(|(of, size)| (key(of), size)), lsn, &mut put);
+            }
+        }
+        refused.map_or(Ok(()), Err)
     }
 
     /// Lengths and metadata as of the last ingested record.
@@ -81,7 +135,16 @@ impl Intake {
             let mut state = self.state.borrow_mut();
             let mut put = putter(&mut state, &mut refused);
             let mut ingest = self.ingest.borrow_mut();
-            let done = ingest.item(item.start, end, item.stored, &mut put);
+            let (mut records, has_lists) = (ListRecords::default(), self.has_length_lists());
+            let done = ingest.item(item.start, end, item.stored, &mut |key, lsn, kind, value| {
+                if has_lists {
+                    records.note(key, &value);
+                }
+                put(key, lsn, kind, value);
+            });
+            records
+                .take(self.process.config.range())
+                .for_each(|(key, record)| put(key, end, ValueKind::Record, record));
             // A record with a tolerated fault may have stored values, and notes must not be stored before their position.
             if !done.fault.as_ref().is_some_and(|fault| matches!(fault.cause, IngestCause::Undecodable(_))) {
                 self.note_taker.borrow_mut().record(ingest.last_record(), &mut put);
@@ -186,6 +249,7 @@ impl Intake {
         if self.positions.is_between_batches() && self.state.borrow_mut().freeze(self.positions.summary()) {
             self.open_since.set(None);
             self.has_frozen.set(true);
+            self.are_lists_due.set(self.are_lists_due.get() || !self.has_length_lists());
             self.tasks.wake();
         }
     }

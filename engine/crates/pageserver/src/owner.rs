@@ -105,7 +105,7 @@ impl Owner {
             process,
             files,
         };
-        let intake = Rc::new(Intake::new(&shared));
+        let intake = Rc::new(Intake::new(&shared, manifest.has_length_lists));
         Owner {
             checksums: manifest.checksums,
             segment_bytes: manifest.segment_bytes.into(),

@@ -5,12 +5,19 @@
 
 pub mod commit_records;
 pub mod commit_times;
+pub mod lengths;
 mod scattered;
 pub mod transactions;
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet, HashSet},
+    rc::Rc,
+    sync::Arc,
+};
 
-use layers::{Index, Key, KeyKind, LayerId, PlanError, Striping, ValueEntry, ValueKind};
+use futures_util::StreamExt;
+use layers::{Index, Key, KeyKind, KeyRange, LayerId, PlanError, Striping, ValueEntry, ValueKind};
 use pgtypes::Lsn;
 use shard::{CopiedBlock, RebuildError, Rebuilt, StripeSize, rebuild, stripe_size_key_of};
 
@@ -33,6 +40,9 @@ const RUN_BLOCKS_MAX: usize = 64;
 
 /// Number of keys that are read before other tasks of the core get their turn.
 const KEYS_PER_TURN: usize = 64;
+
+/// Number of indexes that are loaded at once. All together may exceed their memory.
+pub const INDEXES_AT_A_TIME: usize = 16;
 
 /// A value cannot be read.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -430,20 +440,45 @@ impl Lookup {
     pub async fn keys_at(&self, lsn: Lsn, wanted: KeyClass, lost_left_out: bool) -> Result<Vec<Key>, ReadFault> {
         let keys = match wanted {
             KeyClass::StripeSizes | KeyClass::Notes => self.process.config.range().keys(),
-            KeyClass::Metadata => layers::KeyRange { begin: Key::MIN, end: Key::first_of_hash(1) },
+            KeyClass::Metadata => KeyRange { begin: Key::MIN, end: Key::first_of_hash(1) },
         };
-        let (mut found, mut files) = self.state.borrow().keys_at(keys, lsn, wanted);
-        // Loads one index after the other, because all together may exceed their memory.
-        while let Some((layer, mine)) = files.pop() {
-            match self.need_index(layer).await {
-                Ok(index) => wanted.collect(&index, mine, &mut found),
-                // Compaction replaced this layer: look its keys up again.
-                Err(LayerFault::Gone(_)) => (found, files) = self.state.borrow().keys_at(keys, lsn, wanted),
-                Err(LayerFault::Lost { .. }) if lost_left_out => {}
-                Err(fault) => return Err(fault.into()),
+        self.keys_in(keys, lsn, wanted, lost_left_out).await
+    }
+
+    async fn keys_in(
+        &self,
+        keys: KeyRange,
+        lsn: Lsn,
+        wanted: KeyClass,
+        lost_left_out: bool,
+    ) -> Result<Vec<Key>, ReadFault> {
+        let mut found = BTreeSet::new();
+        // A layer's keys are collected once, however often compaction changes other layers meanwhile.
+        let mut seen = HashSet::new();
+        loop {
+            let (in_memory, mut files) = self.state.borrow().keys_at(keys, lsn, wanted);
+            found.extend(in_memory);
+            files.retain(|file| !seen.contains(file));
+            let loads = files.into_iter().map(async |(layer, mine)| (layer, mine, self.need_index(layer).await));
+            let mut loaded = futures_util::stream::iter(loads).buffer_unordered(INDEXES_AT_A_TIME);
+            let mut is_complete = true;
+            while let Some((layer, mine, index)) = loaded.next().await {
+                match index {
+                    Ok(index) => wanted.collect(&index, mine, &mut found),
+                    // Compaction replaced this layer: look for the new ones.
+                    Err(LayerFault::Gone(_)) => {
+                        is_complete = false;
+                        continue;
+                    }
+                    Err(LayerFault::Lost { .. }) if lost_left_out => {}
+                    Err(fault) => return Err(fault.into()),
+                }
+                seen.insert((layer, mine));
+            }
+            if is_complete {
+                return Ok(found.into_iter().collect());
             }
         }
-        Ok(found.into_iter().collect())
     }
 
     /// The values of keys as of `lsn`, without absent ones.

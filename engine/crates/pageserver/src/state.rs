@@ -11,8 +11,8 @@ use std::{
 };
 
 use layers::{
-    Edit, Index, Indexes, Key, KeyKind, KeyRange, LayerDescription, LayerId, LayerKind, LayerMap, LsnRange, MapError,
-    OpenLayer, OpenValue, PlanError, PutError, ReadPlan, ValueKind,
+    Edit, Index, Indexes, Key, KeyKind, KeyRange, LayerDescription, LayerId, LayerMap, LsnRange, MapError, OpenLayer,
+    OpenValue, PlanError, PutError, ReadPlan, ValueKind,
 };
 use pgtypes::{FrameSummary, Lsn};
 use shard::{CopiedBlock, DatabaseCopy, PendingCopies};
@@ -389,16 +389,7 @@ impl State {
 
     /// The layers that a read at `lsn` may need, because newer images do not cover all of their keys.
     pub fn needed_layers(&self, lsn: Lsn) -> impl Iterator<Item = &LayerDescription> {
-        let images = self.images_at(lsn);
-        self.map.layers().filter(move |layer| !is_hidden(layer, layer.keys.intersection(&self.map.keys()), &images))
-    }
-
-    /// Image layers up to `lsn`, sorted by their first keys.
-    fn images_at(&self, lsn: Lsn) -> Vec<&LayerDescription> {
-        let is_image = |layer: &&LayerDescription| layer.kind == LayerKind::Image && layer.lsns.through <= lsn;
-        let mut images: Vec<_> = self.map.layers().filter(is_image).collect();
-        images.sort_by_key(|image| image.keys.begin);
-        images
+        self.map.layers_at(self.map.keys(), lsn)
     }
 
     /// Keys within `keys` that may have a value at `lsn`. Returns those that layers in memory have, and the layer files that may
@@ -411,34 +402,9 @@ impl State {
                 found.extend(layer.keys().filter(|key| keys.contains(*key) && wanted.has(*key)));
             }
         }
-        let images = self.images_at(lsn);
-        let may_have = |layer: &LayerDescription, mine: KeyRange| {
-            let is_later = match layer.kind {
-                LayerKind::Delta => layer.lsns.after >= lsn,
-                LayerKind::Image => layer.lsns.through > lsn,
-            };
-            !mine.is_empty() && !is_later && !is_hidden(layer, mine, &images)
-        };
-        let files = self.map.layers().map(|layer| (layer, layer.keys.intersection(&keys)));
-        let files = files.filter(|(layer, mine)| may_have(layer, *mine)).map(|(layer, mine)| (layer.id, mine));
+        let files = self.map.layers_at(keys, lsn).map(|layer| (layer.id, layer.keys.intersection(&keys)));
         (found, files.collect())
     }
-}
-
-/// Whether newer images, which are sorted by their keys, cover all of `keys`.
-fn is_hidden(layer: &LayerDescription, keys: KeyRange, images: &[&LayerDescription]) -> bool {
-    let is_newer = |image: &&&LayerDescription| match layer.kind {
-        LayerKind::Delta => image.lsns.through >= layer.lsns.through,
-        LayerKind::Image => image.lsns.through > layer.lsns.through,
-    };
-    let mut covered = keys.begin;
-    for image in images.iter().filter(is_newer).take_while(|image| image.keys.begin < keys.end) {
-        if image.keys.begin > covered {
-            return false;
-        }
-        covered = covered.max(image.keys.end);
-    }
-    covered >= keys.end
 }
 
 /// The kind of keys to list.
@@ -456,6 +422,7 @@ impl KeyClass {
         match key.kind() {
             Ok(KeyKind::StripeSize { .. }) => self == KeyClass::StripeSizes,
             Ok(KeyKind::Metadata(layers::Metadata::Notes { .. })) => self == KeyClass::Notes,
+            Ok(KeyKind::Metadata(layers::Metadata::Lengths { .. })) => false,
             Ok(KeyKind::Metadata(_) | KeyKind::Slru(..)) => self == KeyClass::Metadata,
             Ok(KeyKind::Block { .. }) | Err(_) => false,
         }

@@ -1,10 +1,11 @@
-//! Fetches layers before they are read, because a reader would wait tens of milliseconds for each block. An heir does that before
-//! it takes over readers; every other page server in the background, while it already serves them.
+//! Fetches catalogs, indexes and layers before they are read, because a reader would wait tens of milliseconds for each block. An
+//! heir begins that before it takes over readers; every other page server while it already serves them.
 
-use std::{cell::Cell, cmp::Reverse, collections::BTreeSet, rc::Rc, time::Duration};
+use std::{cell::Cell, cmp::Reverse, collections::BTreeSet, pin::pin, rc::Rc, time::Duration};
 
 use futures_util::StreamExt;
-use layers::{HEADER_BYTES, LayerDescription};
+use layers::{HEADER_BYTES, Key, LayerDescription, LayerId};
+use pgformat::PAGE_BYTES;
 use shardstore::Standing;
 
 use crate::owner::Owner;
@@ -15,7 +16,20 @@ const QUICK: Duration = Duration::from_millis(5);
 /// Reads that may show object storage to be quick. The first opens a connection, and any may wait for a busy processor.
 const PROBES: usize = 8;
 
-/// Files that an heir fetches at once.
+/// An heir is ready after this time at the latest, and fetches its other layers while it serves. So a split does not take longer
+/// with the size of the shard.
+const HEIR_PATIENCE: Duration = Duration::from_secs(10);
+
+/// `FirstNormalObjectId` (`access/transam.h`): files with lower numbers are catalogs.
+const FIRST_USER_RELATION: u32 = 16_384;
+
+/// Blocks of catalogs that a shard fetches ahead: enough for four new databases.
+const CATALOG_BLOCKS_MAX: u64 = 4096;
+
+/// Stripes of catalogs that are fetched at once. Object storage takes twice as many requests, so readers keep their turn.
+const CATALOGS_AT_A_TIME: usize = 32;
+
+/// Files that an heir fetches at once, and indexes that a serving shard loads at once.
 const FETCHES_MAX: usize = 4;
 
 /// The warm-up of a serving shard begins after this time, in which computes start and ingest catches up.
@@ -34,13 +48,26 @@ impl WarmUp {
     }
 }
 
-/// Fetches the layers that reads of the newest pages need. A joining shard counts them down in `cold_bytes`.
+/// Fetches what reads of the newest pages need. A joining shard counts its layers down in `cold_bytes`.
 pub async fn warm_up(owner: Rc<Owner>) {
-    if owner.standing() == Standing::Joining {
-        return warm_heir(&owner).await;
+    let is_heir = owner.standing() == Standing::Joining;
+    if !is_heir {
+        owner.warm_up.cold_bytes.set(Some(0));
     }
-    owner.warm_up.cold_bytes.set(Some(0));
-    if !owner.tasks.pause(SERVING_DELAY).await {
+    // Smaller shards have loaded their indexes before they began to serve.
+    let is_large = owner.intake.has_length_lists();
+    if is_large {
+        fetch_catalogs(&owner).await;
+    }
+    if is_heir {
+        warm_heir(&owner).await;
+    } else if !owner.tasks.pause(SERVING_DELAY).await {
+        return;
+    }
+    if is_large {
+        load_indexes(&owner).await;
+    }
+    if is_heir {
         return;
     }
     let mut cold = cold_layers(&owner);
@@ -54,14 +81,63 @@ pub async fn warm_up(owner: Rc<Owner>) {
     }
 }
 
+/// Returns when the heir has its layers. It is ready by then, or after [`HEIR_PATIENCE`].
 async fn warm_heir(owner: &Owner) {
+    let cold_bytes = &owner.warm_up.cold_bytes;
     let cold = unless_storage_is_quick(owner, cold_layers(owner)).await;
-    owner.warm_up.cold_bytes.set(Some(cold.iter().map(|layer| layer.file_bytes).sum()));
+    cold_bytes.set(Some(cold.iter().map(|layer| layer.file_bytes).sum()));
     let count_down = async |layer: LayerDescription| {
-        fetch(owner, &layer).await;
-        owner.warm_up.cold_bytes.set(owner.warm_up.cold_bytes.get().map(|bytes| bytes - layer.file_bytes));
+        if !owner.tasks.is_stopping() {
+            fetch(owner, &layer).await;
+        }
+        cold_bytes.set(cold_bytes.get().map(|bytes| bytes.saturating_sub(layer.file_bytes)));
     };
-    futures_util::stream::iter(cold).for_each_concurrent(FETCHES_MAX, count_down).await;
+    let mut fetches = pin!(futures_util::stream::iter(cold).for_each_concurrent(FETCHES_MAX, count_down));
+    if driver::timeout(HEIR_PATIENCE, &mut fetches).await.is_none() {
+        cold_bytes.set(Some(0));
+        fetches.await;
+    }
+}
+
+/// Loads the catalogs' blocks into memory, the shortest catalogs first. In a large shard each lies in a layer of its own, and a
+/// starting PostgreSQL would wait for one index and block after the other.
+async fn fetch_catalogs(owner: &Owner) {
+    let lsn = owner.lookup.attached_at();
+    let mut stripes: Vec<_> =
+        owner.intake.ingest().sizes().filter(|(of, _)| of.relation.relation < FIRST_USER_RELATION).collect();
+    stripes.sort_by_key(|(_, size)| size.length);
+    let mut blocks_left = CATALOG_BLOCKS_MAX.min(owner.process.config.block_cache_bytes / 4 / PAGE_BYTES as u64);
+    let wanted = stripes.into_iter().filter(|(_, size)| size.length > 0).map_while(|(of, size)| {
+        blocks_left = blocks_left.checked_sub(size.length.into())?;
+        let first = of.stripe * owner.striping.stripe_blocks;
+        let keys = (0..size.length).map(|number| owner.striping.block(of.relation, of.fork, first + number));
+        Some((keys.collect::<Vec<Key>>(), size.floor))
+    });
+    let fetch = async |(keys, floor): (Vec<Key>, _)| {
+        owner.lookup.prefetch(&keys, lsn, floor).await;
+        // `prefetch` leaves out single blocks. A reader that needs the page runs into the same error, and reports it.
+        if let Err(fault) = owner.lookup.find(keys[0], lsn, floor).await {
+            tracing::debug!(%fault, "a catalog was not fetched");
+        }
+    };
+    futures_util::stream::iter(wanted).for_each_concurrent(CATALOGS_AT_A_TIME, fetch).await;
+}
+
+/// Loads the indexes of the branch's own layers, newest first, as many as fit into their memory. Lost layers show in the status.
+async fn load_indexes(owner: &Owner) {
+    let mut layers: Vec<LayerDescription> =
+        owner.state.borrow().needed_layers(owner.storage.durable()).copied().collect();
+    layers.retain(|layer| layer.id.branch == owner.log().branch);
+    layers.sort_by_key(|layer| Reverse(layer.lsns.through));
+    let has_room = |_: &LayerId| !owner.tasks.is_stopping() && !owner.state.borrow().indexes().is_full();
+    let load = async |layer| {
+        if let Err(fault) = owner.lookup.need_index(layer).await {
+            tracing::debug!(%fault, "an index was not loaded");
+        }
+        driver::yield_now().await;
+    };
+    let wanted = layers.iter().map(|layer| layer.id).take_while(has_room);
+    futures_util::stream::iter(wanted).for_each_concurrent(FETCHES_MAX, load).await;
 }
 
 async fn fetch(owner: &Owner, layer: &LayerDescription) {

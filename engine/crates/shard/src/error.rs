@@ -95,6 +95,9 @@ pub enum PoisonCause {
     /// A key that has only images got a record.
     #[error("a record where only images are kept")]
     UnexpectedRecord,
+    /// A value of a list of lengths cannot be decoded.
+    #[error("a damaged list of lengths")]
+    LengthList,
     /// Ingest, or a copy, stored a poisoned value ([`crate::poison`]).
     #[error("poisoned: {0}")]
     Poisoned(String),

@@ -76,7 +76,7 @@ impl MetadataListing {
             }
             Metadata::Advisory(_) => self.advisory.push(Advisory::from_bytes(&value)?),
             Metadata::Slot(_) => self.slots.push(value),
-            Metadata::Notes { .. } => {}
+            Metadata::Notes { .. } | Metadata::Lengths { .. } => {}
         }
         Ok(())
     }

@@ -88,7 +88,11 @@ impl MetadataState {
                 self.origins.0.insert(id, origin_of_value(value)?);
             }
             Metadata::Slot(_) => self.note_slot(&Slot::parse(value).map_err(LoadError::Slot)?),
-            Metadata::Database { .. } | Metadata::TwoPhase(_) | Metadata::Advisory(_) | Metadata::Notes { .. } => {}
+            Metadata::Database { .. }
+            | Metadata::TwoPhase(_)
+            | Metadata::Advisory(_)
+            | Metadata::Notes { .. }
+            | Metadata::Lengths { .. } => {}
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, string::String, vec::Vec};
 
-use layers::{Key, KeyKind, ValueKind};
+use layers::{Key, KeyKind, Metadata, ValueKind};
 use metadata::{SLRU_PAGE_BYTES, apply_slru};
 use pgtypes::Lsn;
 use redo::{Applied, BlockTag, Context, PAGE_BYTES, Page, apply, blocks_of};
@@ -10,6 +10,7 @@ use wal::{Record, STORED_HEADER_BYTES};
 
 use crate::{
     error::{PoisonCause, RebuildError},
+    length_lists::rebuild_list,
     metadata_state::metadata_slru,
 };
 
@@ -58,6 +59,9 @@ pub fn rebuild<'a>(
             Presence::Present => Rebuilt::Page(page),
             Presence::Absent => Rebuilt::Absent,
         });
+    }
+    if let Ok(KeyKind::Metadata(Metadata::Lengths { .. })) = key.kind() {
+        return rebuild_list(key, chain);
     }
     let Some((lsn, kind, value)) = chain.into_iter().last() else { return Ok(Rebuilt::Absent) };
     match kind {

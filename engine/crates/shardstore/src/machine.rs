@@ -70,6 +70,8 @@ pub struct ShardMachine {
     list: Option<BranchList>,
     /// Whether the next manifest gets the format for branches.
     knows_branches: bool,
+    /// Whether the next manifest gets the format for lists of lengths.
+    has_length_lists: bool,
     uploading: BTreeMap<LayerId, LayerDescription>,
     changes: VecDeque<Change>,
     commit: Option<Commit>,
@@ -96,6 +98,7 @@ impl ShardMachine {
             map: start.map,
             list: None,
             knows_branches: false,
+            has_length_lists: false,
             uploading: BTreeMap::new(),
             changes: VecDeque::new(),
             commit: None,
@@ -170,6 +173,11 @@ impl ShardMachine {
     /// A branch is about to be made of this shard: see [`ShardMachine::has_waiting_heirs`].
     pub fn handle_share(&mut self) {
         self.knows_branches = true;
+    }
+
+    /// The next layers may have lists of lengths: see [`Manifest::has_length_lists`].
+    pub fn handle_length_lists(&mut self) {
+        self.has_length_lists = true;
     }
 
     /// Takes the answer to the command of `lane`.
@@ -329,6 +337,7 @@ impl ShardMachine {
         next.sequence = if next.generation == self.next_layer.generation { next.sequence + 1 } else { 1 };
         next.generation = self.next_layer.generation;
         next.knows_branches |= self.knows_branches;
+        next.has_length_lists |= self.has_length_lists;
         next.next_layer = self.next_layer.number;
         next
     }

@@ -45,6 +45,9 @@ pub(crate) fn make(
     }
     let store = ShardStore::new(upgrade.storage.clone(), parent, ShardId(0));
     let parents = shared_manifests(&store, Branching::new(list.made(parent.branch)?, &branch), progress)?;
+    if parents.iter().any(|parent| parent.has_length_lists) {
+        changes.continue_length_lists();
+    }
     let mut bytes = 0;
     for span in &branch.shards {
         let layer = LayerId { branch: id, shard: span.shard, generation: ShardGeneration(0), number: 1 };

@@ -242,6 +242,7 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         "ingest.freeze_bytes": "restart",
         "ingest.freeze_interval": "restart",
         "ingest.layer_bytes_target": "restart",
+        "ingest.length_lists_from_bytes": "restart",
         "ingest.test_ingest_delay_ms": "restart",
         "ingest.test_stall_compaction": "restart",
         "listen": "restart",

@@ -56,6 +56,7 @@ fn example() -> Manifest {
         next_layer: 10,
         map_version: 0,
         knows_branches: false,
+        has_length_lists: false,
         layers: vec![image, layer(3, 3, 99), layer(3, 4, 9)],
     }
 }
@@ -270,6 +271,7 @@ proptest! {
             next_layer: 1000,
             map_version: 0,
             knows_branches: true,
+            has_length_lists: false,
             layers,
         };
         let bytes = manifest.encode().unwrap();
@@ -299,4 +301,15 @@ fn shards_of_18_have_version_4() {
     assert_eq!(Ok(manifest), Manifest::decode(fixture));
     let plain = Manifest { major: PgMajor::V18, ..example() };
     assert_eq!(Ok(&plain), Manifest::decode(&plain.encode().unwrap()).as_ref());
+}
+
+/// An engine that reads only earlier versions would change lengths and leave their lists as they are.
+#[test]
+fn shards_with_lists_of_lengths_have_version_5() {
+    let fixture = include_bytes!("../../../../../tests/compat/manifest/v5.manifest");
+    let manifest = Manifest { has_length_lists: true, ..example_with_sources() };
+    assert_eq!(fixture[..], manifest.encode().unwrap());
+    assert_eq!(Ok(manifest), Manifest::decode(fixture));
+    let of_18 = Manifest { has_length_lists: true, major: PgMajor::V18, ..example() };
+    assert_eq!(Ok(&of_18), Manifest::decode(&of_18.encode().unwrap()).as_ref());
 }

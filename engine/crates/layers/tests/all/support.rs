@@ -148,6 +148,7 @@ impl Shard {
             next_layer: self.next_number,
             map_version: 1,
             knows_branches: self.branch != identity(1).id.branch,
+            has_length_lists: false,
             layers: self.map.layers().copied().collect(),
         }
     }

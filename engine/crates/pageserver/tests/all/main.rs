@@ -13,6 +13,7 @@ mod copies;
 mod crashes;
 mod files_outside_wal;
 mod history;
+mod length_lists;
 mod notes;
 mod owners;
 mod pauses;

@@ -308,6 +308,7 @@ fn genesis(objects: &Path) {
         next_layer: 2,
         map_version: 0,
         knows_branches: false,
+        has_length_lists: false,
         layers: vec![finished.file.description],
     };
     block_on(owner.put_manifest(&manifest)).unwrap();

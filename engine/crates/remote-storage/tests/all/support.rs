@@ -150,6 +150,7 @@ pub fn manifest(generation: u64, sequence: u64, layers: impl IntoIterator<Item =
         next_layer: u64::MAX,
         map_version: 0,
         knows_branches: false,
+        has_length_lists: false,
         layers: layers.into_iter().map(description).collect(),
     }
 }

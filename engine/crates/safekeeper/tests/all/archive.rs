@@ -88,6 +88,7 @@ impl Store {
             next_layer: 1,
             map_version: 0,
             knows_branches: false,
+            has_length_lists: false,
             layers: Vec::new(),
         };
         block_on(owner.put_manifest(&manifest)).unwrap();

@@ -52,6 +52,7 @@ impl Store {
             next_layer: 2,
             map_version: 0,
             knows_branches: false,
+            has_length_lists: false,
             layers: vec![layer(IMPORTED, LayerKind::Image, HashRange::ALL, START, START)],
         };
         Store {

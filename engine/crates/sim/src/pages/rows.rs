@@ -71,6 +71,7 @@ pub fn import(world: &World) {
             next_layer: deltas + 2,
             map_version: 0,
             knows_branches: false,
+            has_length_lists: false,
             layers,
         };
         let manifests = [((generation, 1), Rc::new(manifest))].into();

@@ -14,7 +14,7 @@ use layers::{
     HashRange, Key, KeyKind, LayerDescription, LayerIdentity, LayerWriter, LsnRange, Metadata, Striping, ValueKind,
 };
 use pgtypes::Lsn;
-use shard::StripeSize;
+use shard::{ListRecords, StripeSize};
 
 use super::{
     ImportError, LayerFileError,
@@ -38,6 +38,7 @@ pub struct Changes<'a> {
 enum Change {
     Absent,
     Value(Vec<u8>),
+    Record(Vec<u8>),
     Block(ForkFiles, u32),
 }
 
@@ -96,6 +97,19 @@ impl<'a> Changes<'a> {
         self.values.insert(key, Change::Value(value));
     }
 
+    /// Adds the changed lengths to the lists of lengths. Call it if a shard of the parent has such lists.
+    pub fn continue_length_lists(&mut self) {
+        let mut records = ListRecords::default();
+        for (key, change) in &self.values {
+            match change {
+                Change::Absent => records.note(*key, &[]),
+                Change::Value(value) => records.note(*key, value),
+                Change::Record(_) | Change::Block(..) => {}
+            }
+        }
+        self.values.extend(records.take(HashRange::ALL).map(|(key, record)| (key, Change::Record(record))));
+    }
+
     /// The bytes of all pages that the layers will have, before compression.
     pub fn page_bytes(&self) -> u64 {
         self.values.values().filter(|change| matches!(change, Change::Block(..))).count() as u64 * BLOCK_BYTES as u64
@@ -119,6 +133,7 @@ impl<'a> Changes<'a> {
             let (kind, value) = match change {
                 Change::Absent => (ValueKind::Absent, &[][..]),
                 Change::Value(value) => (ValueKind::Image, &value[..]),
+                Change::Record(record) => (ValueKind::Record, &record[..]),
                 Change::Block(files, block) => {
                     reader.read(files, *block, &mut page)?;
                     let fault =

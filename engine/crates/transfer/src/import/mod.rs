@@ -254,6 +254,7 @@ impl Importer<'_> {
             next_layer: layers.iter().map(|layer| layer.id.number).max().unwrap_or(0) + 1,
             map_version: 0,
             knows_branches: false,
+            has_length_lists: false,
             layers,
         }
     }
