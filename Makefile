@@ -11,7 +11,7 @@ SECONDS_OF_CHAOS ?= 120
 # Not `?=`: other tools leave a PREFIX in the environment.
 PREFIX = /usr/local
 # Built in one cargo call. A different set of packages would get different features and rebuild everything.
-BUILT ?= -p lakebase -p vfs -p compare-pages
+BUILT ?= -p lakebase -p vfs -p compare-pages -p generate-tables
 
 # rustup installs cargo there, and set-up does not edit the shell's start-up files.
 export PATH := $(PATH):$(HOME)/.cargo/bin

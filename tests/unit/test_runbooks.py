@@ -15,7 +15,7 @@ OPERATOR = TOP / "operator" / "src" / "lakebase_operator"
 PLAN = OPERATOR / "plan"
 CRATES = TOP / "engine" / "crates"
 # Crates that only developers run.
-TOOLS = {"compare-pages", "sim", "xtask"}
+TOOLS = {"compare-pages", "generate-tables", "sim", "xtask"}
 
 # `report::…` is how the preloaded library writes to `postgres.log`.
 LOGS = re.compile(r"\b(?:(?:warn|error)!|note|report::(?:line|refuse|end))\(")

@@ -63,6 +63,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         log,
         shards: arguments.shards,
         striping: Striping { stripe_blocks: arguments.stripe_blocks },
+        layer_bytes_target: import::LAYER_BYTES_TARGET,
         scratch: arguments.scratch.clone(),
     };
     let storage = RemoteStorage::open(&arguments.object_storage)?;

@@ -15,6 +15,10 @@ use crate::{
     writer::{FinishedLayer, LayerWriter},
 };
 
+/// A layer of images also ends when its pages, uncompressed, have this many times [`Split::layer_bytes_target`]. Nearly empty pages
+/// compress 70 times: by its length alone a layer would get millions of them, and a read of one would load an index of tens of MB.
+const RAW_FACTOR: u64 = 2;
+
 /// Output of a [`SplitWriter`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LayerOutput {
@@ -95,7 +99,9 @@ impl SplitWriter {
             }
         }
         if let Some(last) = self.writer.last_key().filter(|last| *last < key) {
-            let is_long = self.writer.bytes() >= self.split.layer_bytes_target;
+            let target = self.split.layer_bytes_target;
+            let has_many_pages = self.kind == LayerKind::Image && self.writer.raw_bytes() / RAW_FACTOR >= target;
+            let is_long = self.writer.bytes() >= target || has_many_pages;
             let ends_stripe = last.hash() != key.hash();
             if self.writer.is_full() || is_long && (self.kind == LayerKind::Delta || key.hash() == 0) {
                 self.cut(key)?;
@@ -223,6 +229,27 @@ mod tests {
         );
         assert_eq!(LayerDescription { lsns: LsnRange { after: Lsn(10), through: Lsn(30) }, ..beneath }, *longer);
         assert!(longer.is_of(&beneath) && !beneath.is_of(longer));
+    }
+
+    /// Regression: layers were cut by their compressed length only, so one of nearly empty pages covered 18 GB.
+    #[test]
+    fn image_layers_of_empty_pages_end_by_their_raw_bytes() {
+        let id = LayerId { branch: BranchId([2; 16]), shard: ShardId(0), generation: ShardGeneration(1), number: 1 };
+        let identity = LayerIdentity { cluster: ClusterId([1; 16]), id, stripe_blocks: 16 };
+        let mut writer = SplitWriter::images(identity, Split::uncut(KeyRange::ALL, 16 * 8192), Lsn(100));
+        let relation = RelFileLocator { tablespace: 1663, database: 5, relation: 16384 };
+        let striping = Striping { stripe_blocks: 16 };
+        let keys: BTreeSet<Key> = (0..160).map(|block| striping.block(relation, Fork::Main, block)).collect();
+        for key in keys {
+            writer.push(key, Lsn(100), ValueKind::Image, &[0; 8192]).unwrap();
+        }
+
+        let values = writer.finish().unwrap().into_iter().filter_map(|output| match output {
+            LayerOutput::Finished(layer) => Some(layer.file.description.values),
+            LayerOutput::Bytes(..) | LayerOutput::Longer(_) => None,
+        });
+
+        assert_eq!([32; 5], values.collect::<Vec<_>>()[..]);
     }
 
     /// Regression: where a block and its stripe's length lay in two tiles, the tile with the length could lose its history first.

@@ -43,6 +43,8 @@ pub struct LayerWriter {
     seed: u32,
     /// Bytes of the file so far, taken or still in `output`.
     offset: u64,
+    /// Bytes of the values so far, before compression.
+    raw_bytes: u64,
     output: Vec<u8>,
     block: Vec<u8>,
     index: Index,
@@ -70,6 +72,7 @@ impl LayerWriter {
             lsns,
             seed,
             offset: HEADER_BYTES as u64,
+            raw_bytes: 0,
             output,
             block: Vec::new(),
             index: Index::new(seed, lsns.after),
@@ -111,6 +114,7 @@ impl LayerWriter {
         }
         self.index.push(key, lsn, kind, self.block.len() as u32, value.len() as u32);
         self.block.extend_from_slice(value);
+        self.raw_bytes += value.len() as u64;
         self.last = Some((key, lsn));
         Ok(())
     }
@@ -132,6 +136,11 @@ impl LayerWriter {
     /// Length of the file so far, without the index. Callers compare it with the size at which they begin the next layer.
     pub fn bytes(&self) -> u64 {
         self.offset + self.block.len() as u64
+    }
+
+    /// Total length of the values so far, before compression.
+    pub fn raw_bytes(&self) -> u64 {
+        self.raw_bytes
     }
 
     /// Name of the layer that is being written.

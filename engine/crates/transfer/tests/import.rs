@@ -81,6 +81,7 @@ fn import_with(
         log: LOG,
         shards,
         striping,
+        layer_bytes_target: import::LAYER_BYTES_TARGET,
         scratch: directory.parent().unwrap().to_owned(),
     };
     import::run(&import, &storage, progress)
@@ -315,6 +316,7 @@ fn late_import_removes_nothing_of_the_faster_one() {
             log: LOG,
             shards: 2,
             striping: Striping::DEFAULT,
+            layer_bytes_target: import::LAYER_BYTES_TARGET,
             scratch: elsewhere,
         };
         import::run(&import, &storage, &Silent).unwrap();
@@ -351,6 +353,7 @@ fn first_of_two_imports_creates_the_lakebase() {
             log: other,
             shards: 2,
             striping: Striping::DEFAULT,
+            layer_bytes_target: import::LAYER_BYTES_TARGET,
             scratch: elsewhere,
         };
         import::run(&import, &storage, &Silent).unwrap();

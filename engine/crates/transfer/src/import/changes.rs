@@ -19,7 +19,7 @@ use shard::{ListRecords, StripeSize};
 use super::{
     ImportError, LayerFileError,
     metadata_values::{slru_pages, small_values},
-    relation_reader::RelationReader,
+    relation_reader::{RelationReader, RelationSource},
     stripe::stripes_of,
 };
 use crate::{

@@ -2,16 +2,18 @@
 
 use std::{
     fs::File,
-    io::{self, Write},
+    io::{self, BufWriter, Write},
     path::{Path, PathBuf},
 };
 
 use layers::{Key, LayerDescription, LayerId, LayerIdentity, LayerOutput, PutError, Split, SplitWriter, ValueKind};
 use pgtypes::Lsn;
 
-/// A layer ends with the value that makes it this long. Larger layers would need more memory for their index, 64 B per 8 KiB page
-/// here, and a page server downloads a layer as a whole.
-pub(crate) const LAYER_BYTES_TARGET: u64 = 256 << 20;
+/// The usual [`Split::layer_bytes_target`] of an import. Larger layers would need more memory for their index, and a page server
+/// downloads a layer as a whole.
+pub const LAYER_BYTES_TARGET: u64 = 256 << 20;
+/// Without a buffer, each page would be a system call.
+const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(crate) struct LayerOnDisk {
@@ -65,7 +67,7 @@ impl<'a> LayerFiles<'a> {
 
 struct FileWriter<'a> {
     directory: &'a Path,
-    open: Option<(PathBuf, File)>,
+    open: Option<(PathBuf, BufWriter<File>)>,
 }
 
 impl FileWriter<'_> {
@@ -84,12 +86,15 @@ impl FileWriter<'_> {
             None => {
                 let path = self.directory.join(file_name(id));
                 let file = File::create_new(&path).map_err(io_error(&path))?;
-                (path, file)
+                (path, BufWriter::with_capacity(BUFFER_BYTES, file))
             }
         };
         file.write_all(&bytes).map_err(io_error(&path))?;
         match description {
-            Some(description) => Ok(Some(LayerOnDisk { description, path })),
+            Some(description) => {
+                file.flush().map_err(io_error(&path))?;
+                Ok(Some(LayerOnDisk { description, path }))
+            }
             None => {
                 self.open = Some((path, file));
                 Ok(None)
@@ -99,8 +104,7 @@ impl FileWriter<'_> {
 }
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> LayerFileError {
-    let path = path.to_owned();
-    move |cause| LayerFileError::Io { path, cause }
+    move |cause| LayerFileError::Io { path: path.to_owned(), cause }
 }
 
 fn file_name(id: LayerId) -> String {

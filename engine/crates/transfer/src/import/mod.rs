@@ -27,18 +27,21 @@ use remote_storage::{
     ShardStore, StorageError, block_on,
 };
 
-pub use self::{changes::Changes, layer_files::LayerFileError};
+pub use self::{
+    changes::Changes,
+    layer_files::{LAYER_BYTES_TARGET, LayerFileError},
+    relation_reader::{RelationReader, RelationSource},
+};
 use self::{
-    layer_files::{LAYER_BYTES_TARGET, LayerFiles, LayerOnDisk},
+    layer_files::{LayerFiles, LayerOnDisk},
     metadata_values::{slru_pages, small_values},
-    relation_reader::RelationReader,
     stripe::{Stripe, stripes_of},
 };
 use crate::{
     page::{PageError, PageRules},
     pgdata::{PgData, PgDataError},
     progress::Progress,
-    relations::{BLOCK_BYTES, ForkFiles, relation_forks},
+    relations::{BLOCK_BYTES, ForkFiles},
     scratch::{Scratch, ScratchError},
 };
 
@@ -57,7 +60,9 @@ pub struct Import {
     /// Number of shards, 1 to [`SHARDS_MAX`].
     pub shards: u32,
     pub striping: Striping,
-    /// Directory for layers that are not uploaded yet: at most three layers of 256 MiB.
+    /// The size at which a layer ends: [`LAYER_BYTES_TARGET`].
+    pub layer_bytes_target: u64,
+    /// Directory for layers that are not uploaded yet: at most three.
     pub scratch: PathBuf,
 }
 
@@ -120,6 +125,19 @@ pub enum ImportError {
 /// # Errors
 /// See [`ImportError`]. The PGDATA is never changed.
 pub fn run(import: &Import, storage: &RemoteStorage, progress: &dyn Progress) -> Result<Imported, ImportError> {
+    run_with(import, &mut RelationReader::new(&import.pgdata.directory), storage, progress)
+}
+
+/// Like [`run`], with the relations of `source`.
+///
+/// # Errors
+/// See [`ImportError`].
+pub fn run_with(
+    import: &Import,
+    source: &mut dyn RelationSource,
+    storage: &RemoteStorage,
+    progress: &dyn Progress,
+) -> Result<Imported, ImportError> {
     if !(1..=SHARDS_MAX).contains(&import.shards) {
         return Err(ImportError::Shards(import.shards));
     }
@@ -142,7 +160,7 @@ pub fn run(import: &Import, storage: &RemoteStorage, progress: &dyn Progress) ->
     let scratch = Scratch::create(&import.scratch, cluster)?;
     let nonce = ClaimNonce::random().map_err(|cause| ImportError::Random(cause.to_string()))?;
     let importer = Importer { import, storage, progress, scratch: scratch.path(), nonce };
-    let imported = importer.write_shards().inspect_err(|_| importer.remove_all())?;
+    let imported = importer.write_shards(source).inspect_err(|_| importer.remove_all())?;
     // From here on the lakebase may exist and be in use, even if this write returns an error. Remove the objects only if the
     // store says that `cluster.json` describes another lakebase.
     block_on(imported.cluster.put(storage)).inspect_err(|error| {
@@ -180,9 +198,8 @@ impl Importer<'_> {
     }
 
     /// Writes everything except `cluster.json`.
-    fn write_shards(&self) -> Result<Imported, ImportError> {
-        let pgdata = &self.import.pgdata;
-        let forks = relation_forks(&pgdata.directory)?;
+    fn write_shards(&self, source: &mut dyn RelationSource) -> Result<Imported, ImportError> {
+        let forks = source.forks()?;
         let bytes = forks.iter().map(|files| u64::from(files.blocks) * BLOCK_BYTES as u64).sum();
         self.progress.begin("import", bytes);
         let mut imported =
@@ -191,7 +208,7 @@ impl Importer<'_> {
             let (shard, range) = (ShardId(index), HashRange::even_part(index, self.import.shards));
             let store = ShardStore::new(self.storage.clone(), self.import.log, shard);
             let owner = block_on(store.claim_as(GENERATION, self.nonce))?;
-            let (layers, pages) = self.shard(shard, range, &forks, &owner)?;
+            let (layers, pages) = self.shard(shard, range, &forks, source, &owner)?;
             imported.pages += pages;
             imported.layers += layers.len() as u64;
             imported.layer_bytes += layers.iter().map(|layer| layer.file_bytes).sum::<u64>();
@@ -265,12 +282,13 @@ impl Importer<'_> {
         shard: ShardId,
         range: HashRange,
         forks: &[ForkFiles],
+        source: &mut dyn RelationSource,
         owner: &ShardOwner,
     ) -> Result<(Vec<LayerDescription>, u64), ImportError> {
         let (send, receive) = mpsc::sync_channel::<LayerOnDisk>(WAITING_LAYERS_MAX);
         thread::scope(|scope| {
             let uploads = scope.spawn(move || upload(owner, &receive));
-            let written = self.write_layers(shard, range, forks, send);
+            let written = self.write_layers(shard, range, forks, source, send);
             let uploaded = uploads.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             // If an upload fails, the writing side only sees a closed channel. Return the error of the upload, which is the
             // cause.
@@ -284,6 +302,7 @@ impl Importer<'_> {
         shard: ShardId,
         range: HashRange,
         forks: &[ForkFiles],
+        source: &mut dyn RelationSource,
         finished: mpsc::SyncSender<LayerOnDisk>,
     ) -> Result<u64, ImportError> {
         let Import { pgdata, log, striping, .. } = self.import;
@@ -292,7 +311,7 @@ impl Importer<'_> {
             id: LayerId { branch: log.branch, shard, generation: GENERATION, number: 1 },
             stripe_blocks: striping.stripe_blocks,
         };
-        let split = Split::uncut(range.keys(), LAYER_BYTES_TARGET);
+        let split = Split::uncut(range.keys(), self.import.layer_bytes_target);
         let mut layers = LayerFiles::new(self.scratch, identity, split, pgdata.log_start());
         let mut put = |key: Key, value: &[u8]| -> Result<(), ImportError> {
             if self.progress.is_interrupted() {
@@ -309,7 +328,7 @@ impl Importer<'_> {
             }
             slru_pages(pgdata, &mut put)?;
         }
-        let pages = self.relations(range, forks, &mut put)?;
+        let pages = self.relations(range, forks, source, &mut put)?;
         for layer in layers.finish()? {
             finished.send(layer).map_err(|_| ImportError::Interrupted)?;
         }
@@ -317,10 +336,15 @@ impl Importer<'_> {
     }
 
     /// Adds the lengths and pages of a shard's stripes. Returns the number of pages.
-    fn relations(&self, range: HashRange, forks: &[ForkFiles], put: PutValue<'_>) -> Result<u64, ImportError> {
+    fn relations(
+        &self,
+        range: HashRange,
+        forks: &[ForkFiles],
+        source: &mut dyn RelationSource,
+        put: PutValue<'_>,
+    ) -> Result<u64, ImportError> {
         let Import { pgdata, striping, .. } = self.import;
         let rules = PageRules { has_checksums: pgdata.has_checksums(), end_bound: pgdata.end_bound() };
-        let mut reader = RelationReader::new(&pgdata.directory);
         let mut pages = 0;
         let stripes = stripes_of(forks, *striping, range);
         let longest = stripes.iter().map(|stripe| stripe.blocks).max().unwrap_or(0);
@@ -332,7 +356,7 @@ impl Importer<'_> {
             }
             for Stripe { files, first, blocks, .. } in of_hash {
                 let buffer = &mut room[..*blocks as usize * BLOCK_BYTES];
-                reader.read(files, *first, buffer)?;
+                source.read(files, *first, buffer)?;
                 for (page, block) in buffer.as_chunks::<BLOCK_BYTES>().0.iter().zip(*first..) {
                     let fault = |fault| PageError { path: pgdata.directory.join(files.path(block)), block, fault };
                     // Pages of zeros are not stored: a block without a value reads as zeros.
