@@ -31,7 +31,6 @@ from lakebase_testing.waiting import wait_for
 
 ROWS = 100_000
 SEGMENT_BYTES = 16 << 20
-REFUSAL = "manifest format 2 is not known"
 
 pytestmark = pytest.mark.soak(tool="the engines of earlier releases")
 
@@ -86,7 +85,7 @@ def test_a_released_lakebase_opens_and_can_go_back_until_it_splits() -> None:
 
         before = objects(lakebase)
         prepare_going_back(lakebase)
-        assert_refused(lakebase, released)
+        assert_refused(lakebase, released, manifest_format=2)
         lakebase.command("down")
         assert before - objects(lakebase) == set()
 
@@ -252,6 +251,35 @@ def test_a_standby_continues_a_released_source_and_can_go_back(tmp_path: Path, i
         assert_whole(west, tables=1)
 
 
+@pytest.mark.promise("What an earlier release has stored still opens")
+def test_a_released_lakebase_gets_lists_of_lengths_and_is_then_refused_by_its_release() -> None:
+    """An engine that knows no lists would let them go stale, and the next start would take tables for shorter than they are."""
+    with LocalLakebase(shards=1, up=False) as lakebase:
+        released = install_released("7961f5b6", lakebase.root / "released")
+        start(lakebase, released)
+        sql(lakebase, "alter system set work_mem = '7MB'")
+        write_table(lakebase, 0)
+        # Enough files to count as a large shard with the default configuration.
+        for first in range(0, 18_000, 1000):
+            tables = f"for n in {first}..{first + 999} loop execute format('create table m%s ()', n); end loop"
+            sql(lakebase, f"do $$ begin {tables}; end $$")
+        lakebase.command("down")
+
+        start(lakebase, checkout())
+        write_table(lakebase, 1)
+        lakebase.command("down")
+        assert 5 in manifest_formats(lakebase)
+
+        before = objects(lakebase)
+        prepare_going_back(lakebase)
+        assert_refused(lakebase, released, manifest_format=5)
+        lakebase.command("down")
+        assert before - objects(lakebase) == set()
+
+        start(lakebase, checkout())
+        assert_whole(lakebase, tables=2)
+
+
 @pytest.mark.parametrize("commit", ["bc584d94", "85773778"])
 def test_a_released_engine_refuses_a_lakebase_of_18_and_removes_nothing(commit: str) -> None:
     """Today's operator starts the released engine, as after a rollback of the engine's image alone."""
@@ -349,15 +377,16 @@ def prepare_going_back(lakebase: LocalLakebase) -> None:
     shutil.rmtree(lakebase.directory.supervisor.wanted)
 
 
-def assert_refused(lakebase: LocalLakebase, version: Version) -> None:
+def assert_refused(lakebase: LocalLakebase, version: Version, manifest_format: int) -> None:
     """Asserts that `up` fails and shows the documented words, with which each page server ends."""
     names = [page_server(NAME, grant.shard) for grant in lakebase.status().shards]
+    refusal = f"manifest format {manifest_format} is not known"
     choose(lakebase, version)
     result = lakebase.up("--timeout=20", check=False)
     assert result.returncode != 0
-    assert REFUSAL in result.stdout
+    assert refusal in result.stdout
     assert lakebase.programs() == {version.engine}
-    wait_for("the refusals", lambda: all(REFUSAL in lakebase.directory.log(name).read_text() for name in names))
+    wait_for("the refusals", lambda: all(refusal in lakebase.directory.log(name).read_text() for name in names))
 
 
 def sql(lakebase: LocalLakebase, statement: str) -> str:
