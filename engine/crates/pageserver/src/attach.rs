@@ -120,13 +120,13 @@ pub async fn attach(
     // yet.
     owner.positions.observe_log(registered.term, owner.positions.commit_lsn());
     owner.source.begin(&registered.first);
-    owner.files.fetch_small().await;
     if !config.retention.history.is_zero() {
         // Days of history have far more indexes than the newest pages need, and a start would wait for them.
         layers = owner.state.borrow().needed_layers(owner.lookup.attached_at()).map(|layer| layer.id).collect();
     }
     // A shard with lists needs few indexes to start, and loads the others while it serves (`warm.rs`).
     if !owner.intake.has_length_lists() {
+        owner.files.fetch_small().await;
         load_indexes(&owner, layers.into_iter().collect()).await?;
     }
     let spare_blocks = if is_new_branch { SPARE_BLOCKS_MAX.min(block_bytes / PAGE_BYTES as u64) } else { 0 };

@@ -15,8 +15,8 @@ use std::{
 
 use futures_util::future::join;
 use layers::{
-    Choice, Edit, Index, Key, KeyRange, LayerDescription, LayerId, LayerIdentity, LayerMap, LayerOutput, Limits, Merge,
-    MergeTask, PlanError, Retain, Split, SplitWriter, ValueKind, image_keys, new_bytes,
+    Choice, Edit, Index, Key, KeyRange, LayerDescription, LayerId, LayerIdentity, LayerKind, LayerMap, LayerOutput,
+    Limits, Merge, MergeTask, PlanError, Retain, Split, SplitWriter, ValueKind, image_keys, new_bytes,
 };
 use pgtypes::Lsn;
 use shard::Poisoned;
@@ -175,13 +175,20 @@ impl Owner {
     /// [`CompactionError`].
     pub async fn compact_once(self: &Rc<Self>, limits: &Limits) -> Result<CompactionOutcome, CompactionError> {
         let _turn = self.compactions.take_turn(&self.tasks).await;
-        let lost = self.lost_layers();
-        let self_contained = self.state.borrow().indexes().self_contained();
-        let work = self.history.next_work(&self.storage.machine(), limits, &lost, &self_contained);
-        let (choice, map) = match work {
-            Work::Nothing => return Ok(CompactionOutcome::Nothing),
-            Work::Collect { edit, horizon } => return Ok(self.collect_garbage(edit, horizon).await),
-            Work::Compact { choice, map } => (choice, map),
+        let (choice, map) = loop {
+            let lost = self.lost_layers();
+            let self_contained = self.state.borrow().indexes().self_contained();
+            let work = self.history.next_work(&self.storage.machine(), limits, &lost, &self_contained);
+            match work {
+                Work::Nothing => return Ok(CompactionOutcome::Nothing),
+                Work::Collect { edit, horizon } => return Ok(self.collect_garbage(edit, horizon).await),
+                // Each turn of the loop learns about at least one more layer.
+                Work::Compact { choice, map } if self.load_unseen_bands(&choice, &map).await? => {}
+                Work::Compact { choice, map } => break (choice, map),
+            }
+            if self.tasks.is_stopping() {
+                return Ok(CompactionOutcome::Stopping);
+            }
         };
         let layer_bytes_target = self.process.config.ingest.layer_bytes_target;
         // The room for one layer. The outlet asks for more as it needs it.
@@ -242,6 +249,29 @@ impl Owner {
             self.process.metrics.compactions.get_or_create(&ReasonLabels { reason: kind }).inc();
         }
         Ok(if done { CompactionOutcome::Compacted } else { CompactionOutcome::Stopping })
+    }
+
+    /// Loads the indexes of the bands in a task that this process has never loaded; returns whether there were any. The task may be
+    /// due only because they were not known to be self-contained, and a new branch would then write all loaded tables again.
+    async fn load_unseen_bands(&self, choice: &Choice, map: &LayerMap) -> Result<bool, LayerFault> {
+        let layers: Vec<&LayerDescription> = match choice {
+            Choice::Nothing => Vec::new(),
+            Choice::Merge(task) => task.layers.iter().collect(),
+            Choice::Images { keys, lsn } => map.layers_at(*keys, *lsn).collect(),
+        };
+        let mut has_learned = false;
+        for band in layers.into_iter().filter(|layer| layer.kind == LayerKind::Delta && layer.level > 0) {
+            let has_seen = || self.state.borrow().indexes().has_seen(band.id);
+            if !has_seen() {
+                match self.lookup.need_index(band.id).await {
+                    Ok(_) => has_learned |= has_seen(),
+                    // The compaction runs into this, too, and remembers it.
+                    Err(LayerFault::Lost { .. }) => {}
+                    Err(fault) => return Err(fault),
+                }
+            }
+        }
+        Ok(has_learned)
     }
 
     /// Layers that readers or a compaction found to be lost. Tasks that need them wait until the next start.

@@ -433,6 +433,15 @@ impl LayerFiles {
         index.map(Arc::new).map_err(damaged)
     }
 
+    /// Reads the last byte of a layer's object. If there is none, the layer is lost.
+    ///
+    /// # Errors
+    /// [`LayerFault`].
+    pub async fn check_object(&self, layer: &LayerDescription) -> Result<(), LayerFault> {
+        let last = self.store.get_layer_range(layer.id, layer.file_bytes.saturating_sub(1)..layer.file_bytes).await;
+        last.map(drop).map_err(|error| self.storage_fault(layer.id, &error))
+    }
+
     async fn local_index(&self, file: &File, layer: &LayerDescription) -> Result<Arc<Index>, String> {
         let io = |error: io::Error| error.to_string();
         let header = file.read_range(0, HEADER_BYTES).await.map_err(io)?;

@@ -22,7 +22,6 @@ use crate::{
     layer_files::LayerFault,
     owner::Owner,
     read::{ReadFault, commit_times::POSTGRES_EPOCH, transactions::End},
-    state::KeyClass,
 };
 
 /// How long [`Question::Extent`] waits for WAL. It then says why the shard is behind.
@@ -158,7 +157,7 @@ impl Owner {
     ///
     /// `chain_after` in the reply is behind `after` if a chain begins there. That of drops begins where notes were first taken.
     async fn notes(&self, topic: u8, after: Lsn, through: Lsn) -> Result<Reply, ReadFault> {
-        let keys = self.lookup.keys_at(self.positions.ingested(), KeyClass::Notes, false).await?;
+        let keys = self.lookup.note_keys().await?;
         let of_topic =
             keys.into_iter().filter(|key| *key == Key::metadata(Metadata::Notes { hash: key.hash(), topic }));
         let mut unread: BTreeSet<(Lsn, Key)> = of_topic.map(|key| (through, key)).collect();

@@ -10,7 +10,7 @@ mod scattered;
 pub mod transactions;
 
 use std::{
-    cell::RefCell,
+    cell::{OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet, HashSet},
     rc::Rc,
     sync::Arc,
@@ -127,6 +127,8 @@ pub struct Lookup {
     /// Stripes whose length is in a lost layer, each with the end of that layer.
     unreadable: RefCell<BTreeMap<Key, Lsn>>,
     index_loads: SharedLoads<LayerId, Result<Arc<Index>, LayerFault>>,
+    /// The keys of notes that the first search of all layers has found.
+    note_keys: OnceCell<Vec<Key>>,
 }
 
 impl Lookup {
@@ -145,6 +147,7 @@ impl Lookup {
             attached_at,
             unreadable: RefCell::default(),
             index_loads: SharedLoads::new(),
+            note_keys: OnceCell::new(),
         }
     }
 
@@ -479,6 +482,23 @@ impl Lookup {
                 return Ok(found.into_iter().collect());
             }
         }
+    }
+
+    /// The keys of notes. Those of former shards may lie in any layer, so the first call needs all indexes. New ones can only be
+    /// this shard's own.
+    ///
+    /// # Errors
+    /// [`ReadFault`].
+    pub async fn note_keys(&self) -> Result<BTreeSet<Key>, ReadFault> {
+        let (lsn, shard) = (self.positions.ingested(), self.process.config.range().keys());
+        if self.note_keys.get().is_none() {
+            let found = self.keys_in(shard, lsn, KeyClass::Notes, false).await?;
+            self.note_keys.get_or_init(|| found);
+        }
+        let own = |topic| Key::metadata(layers::Metadata::Notes { hash: shard.begin.hash(), topic });
+        let own = KeyRange { begin: own(0), end: own(u8::MAX).next() };
+        let own = self.keys_in(own, self.positions.ingested(), KeyClass::Notes, false).await?;
+        Ok(self.note_keys.get().into_iter().flatten().copied().chain(own).collect())
     }
 
     /// The values of keys as of `lsn`, without absent ones.

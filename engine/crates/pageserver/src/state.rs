@@ -40,6 +40,8 @@ struct Kept {
 #[derive(Debug)]
 pub struct IndexTable {
     kept: QuickMap<LayerId, Kept>,
+    /// For each layer whose index was ever in the table: whether it is [self-contained](Index::is_self_contained).
+    seen: QuickMap<LayerId, bool>,
     bytes: u64,
     bytes_max: u64,
     clock: Cell<u64>,
@@ -48,7 +50,7 @@ pub struct IndexTable {
 impl IndexTable {
     /// An empty table for `bytes_max` bytes of indexes.
     pub fn new(bytes_max: u64) -> IndexTable {
-        IndexTable { kept: QuickMap::default(), bytes: 0, bytes_max, clock: Cell::new(0) }
+        IndexTable { kept: QuickMap::default(), seen: QuickMap::default(), bytes: 0, bytes_max, clock: Cell::new(0) }
     }
 
     fn tick(&self) -> u64 {
@@ -69,7 +71,8 @@ impl IndexTable {
 
     /// Adds an index, and drops others if there is no room.
     pub fn insert(&mut self, layer: LayerId, index: Arc<Index>) {
-        self.remove(layer);
+        self.evict(layer);
+        self.seen.insert(layer, index.is_self_contained());
         let bytes = index.memory_bytes();
         self.bytes += bytes;
         let used = Cell::new(self.tick());
@@ -77,19 +80,30 @@ impl IndexTable {
         while self.bytes > self.bytes_max {
             let oldest = self.kept.iter().min_by_key(|(_, kept)| kept.used.get()).map(|(layer, _)| *layer);
             let Some(oldest) = oldest else { return };
-            self.remove(oldest);
+            self.evict(oldest);
         }
     }
 
+    /// Forgets a layer that has left the map.
     pub fn remove(&mut self, layer: LayerId) {
+        self.seen.remove(&layer);
+        self.evict(layer);
+    }
+
+    fn evict(&mut self, layer: LayerId) {
         if let Some(kept) = self.kept.remove(&layer) {
             self.bytes -= kept.bytes;
         }
     }
 
-    /// The layers whose indexes are in memory and [self-contained](Index::is_self_contained). Does not count as a use.
+    /// The layers that are known to be [self-contained](Index::is_self_contained).
     pub fn self_contained(&self) -> BTreeSet<LayerId> {
-        self.kept.iter().filter(|(_, kept)| kept.index.is_self_contained()).map(|(layer, _)| *layer).collect()
+        self.seen.iter().filter(|(_, is_self_contained)| **is_self_contained).map(|(layer, _)| *layer).collect()
+    }
+
+    /// Whether it is known if the layer is self-contained.
+    pub fn has_seen(&self, layer: LayerId) -> bool {
+        self.seen.contains_key(&layer)
     }
 
     /// Memory of all indexes.

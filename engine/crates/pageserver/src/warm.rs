@@ -3,12 +3,12 @@
 
 use std::{cell::Cell, cmp::Reverse, collections::BTreeSet, pin::pin, rc::Rc, time::Duration};
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, future::join};
 use layers::{HEADER_BYTES, Key, LayerDescription, LayerId};
 use pgformat::PAGE_BYTES;
 use shardstore::Standing;
 
-use crate::owner::Owner;
+use crate::{layer_files::LayerFault, owner::Owner, read::INDEXES_AT_A_TIME};
 
 /// Object storage that answers a short read within this time is about as quick as a disk: nothing is fetched ahead.
 const QUICK: Duration = Duration::from_millis(5);
@@ -16,7 +16,7 @@ const QUICK: Duration = Duration::from_millis(5);
 /// Reads that may show object storage to be quick. The first opens a connection, and any may wait for a busy processor.
 const PROBES: usize = 8;
 
-/// An heir is ready after this time at the latest, and fetches its other layers while it serves. So a split does not take longer
+/// An heir fetches for at most this time before it is ready, and fetches its other layers while it serves. So a split does not take longer
 /// with the size of the shard.
 const HEIR_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -26,8 +26,10 @@ const FIRST_USER_RELATION: u32 = 16_384;
 /// Blocks of catalogs that a shard fetches ahead: enough for four new databases.
 const CATALOG_BLOCKS_MAX: u64 = 4096;
 
-/// Stripes of catalogs that are fetched at once. Object storage takes twice as many requests, so readers keep their turn.
-const CATALOGS_AT_A_TIME: usize = 32;
+/// Objects that an heir checks at once: as many as object storage takes. It has no readers yet.
+const CHECKS_AT_A_TIME: usize = 64;
+/// Pause before a check is repeated.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Files that an heir fetches at once, and indexes that a serving shard loads at once.
 const FETCHES_MAX: usize = 4;
@@ -50,25 +52,20 @@ impl WarmUp {
 
 /// Fetches what reads of the newest pages need. A joining shard counts its layers down in `cold_bytes`.
 pub async fn warm_up(owner: Rc<Owner>) {
-    let is_heir = owner.standing() == Standing::Joining;
-    if !is_heir {
-        owner.warm_up.cold_bytes.set(Some(0));
-    }
     // Smaller shards have loaded their indexes before they began to serve.
     let is_large = owner.intake.has_length_lists();
+    if owner.standing() == Standing::Joining {
+        return warm_heir(&owner, is_large).await;
+    }
+    owner.warm_up.cold_bytes.set(Some(0));
     if is_large {
         fetch_catalogs(&owner).await;
     }
-    if is_heir {
-        warm_heir(&owner).await;
-    } else if !owner.tasks.pause(SERVING_DELAY).await {
+    if !owner.tasks.pause(SERVING_DELAY).await {
         return;
     }
     if is_large {
         load_indexes(&owner).await;
-    }
-    if is_heir {
-        return;
     }
     let mut cold = cold_layers(&owner);
     // Most branches read little of what they inherit, and each would fetch the whole database.
@@ -81,22 +78,45 @@ pub async fn warm_up(owner: Rc<Owner>) {
     }
 }
 
-/// Returns when the heir has its layers. It is ready by then, or after [`HEIR_PATIENCE`].
-async fn warm_heir(owner: &Owner) {
+/// Returns when the heir has its layers. It is ready by then, or after it has fetched for [`HEIR_PATIENCE`].
+async fn warm_heir(owner: &Owner, is_large: bool) {
     let cold_bytes = &owner.warm_up.cold_bytes;
-    let cold = unless_storage_is_quick(owner, cold_layers(owner)).await;
-    cold_bytes.set(Some(cold.iter().map(|layer| layer.file_bytes).sum()));
     let count_down = async |layer: LayerDescription| {
         if !owner.tasks.is_stopping() {
             fetch(owner, &layer).await;
         }
         cold_bytes.set(cold_bytes.get().map(|bytes| bytes.saturating_sub(layer.file_bytes)));
     };
-    let mut fetches = pin!(futures_util::stream::iter(cold).for_each_concurrent(FETCHES_MAX, count_down));
+    if is_large {
+        check_objects(owner).await;
+    }
+    let mut fetches = pin!(async {
+        if is_large {
+            fetch_catalogs(owner).await;
+        }
+        let cold = unless_storage_is_quick(owner, cold_layers(owner)).await;
+        cold_bytes.set(cold_bytes.get().or(Some(cold.iter().map(|layer| layer.file_bytes).sum())));
+        futures_util::stream::iter(cold).for_each_concurrent(FETCHES_MAX, count_down).await;
+    });
     if driver::timeout(HEIR_PATIENCE, &mut fetches).await.is_none() {
         cold_bytes.set(Some(0));
-        fetches.await;
+        join(fetches, load_indexes(owner)).await;
+    } else if is_large {
+        load_indexes(owner).await;
     }
+}
+
+/// Finds out which of the needed layers object storage has lost. An heir with such a layer is never ready: its parent's disk may have
+/// the only copy. Waits while object storage does not answer.
+async fn check_objects(owner: &Owner) {
+    let check = async |layer: LayerDescription| {
+        while let Err(LayerFault::Unavailable { .. }) = owner.files.check_object(&layer).await {
+            if !owner.tasks.pause(CHECK_PAUSE).await {
+                return;
+            }
+        }
+    };
+    futures_util::stream::iter(needed_layers(owner)).for_each_concurrent(CHECKS_AT_A_TIME, check).await;
 }
 
 /// Loads the catalogs' blocks into memory, the shortest catalogs first. In a large shard each lies in a layer of its own, and a
@@ -120,15 +140,13 @@ async fn fetch_catalogs(owner: &Owner) {
             tracing::debug!(%fault, "a catalog was not fetched");
         }
     };
-    futures_util::stream::iter(wanted).for_each_concurrent(CATALOGS_AT_A_TIME, fetch).await;
+    futures_util::stream::iter(wanted).for_each_concurrent(INDEXES_AT_A_TIME, fetch).await;
 }
 
 /// Loads the indexes of the branch's own layers, newest first, as many as fit into their memory. Lost layers show in the status.
 async fn load_indexes(owner: &Owner) {
-    let mut layers: Vec<LayerDescription> =
-        owner.state.borrow().needed_layers(owner.storage.durable()).copied().collect();
+    let mut layers = needed_layers(owner);
     layers.retain(|layer| layer.id.branch == owner.log().branch);
-    layers.sort_by_key(|layer| Reverse(layer.lsns.through));
     let has_room = |_: &LayerId| !owner.tasks.is_stopping() && !owner.state.borrow().indexes().is_full();
     let load = async |layer| {
         if let Err(fault) = owner.lookup.need_index(layer).await {
@@ -147,12 +165,18 @@ async fn fetch(owner: &Owner, layer: &LayerDescription) {
     }
 }
 
-/// The needed layers without a local file, newest first. Together they take at most three quarters of the cache: new layers must
-/// not push them out.
-fn cold_layers(owner: &Owner) -> Vec<LayerDescription> {
+/// The layers that reads of the newest pages need, newest first.
+fn needed_layers(owner: &Owner) -> Vec<LayerDescription> {
     let mut layers: Vec<LayerDescription> =
         owner.state.borrow().needed_layers(owner.storage.durable()).copied().collect();
     layers.sort_by_key(|layer| Reverse(layer.lsns.through));
+    layers
+}
+
+/// The needed layers without a local file, newest first. Together they take at most three quarters of the cache: new layers must
+/// not push them out.
+fn cold_layers(owner: &Owner) -> Vec<LayerDescription> {
+    let mut layers = needed_layers(owner);
     let cache_bytes = owner.process.config.cache_bytes;
     let mut room = if cache_bytes == 0 { u64::MAX } else { cache_bytes / 4 * 3 };
     let mut seen = BTreeSet::new();

@@ -1,11 +1,12 @@
 //! Reads the lengths of all stripes as of a position: from their lists (`shard/src/length_lists.rs`), and where there is none, from
 //! the indexes of all layers.
 
+use futures_util::{StreamExt, TryStreamExt};
 use layers::{Key, KeyRange};
 use pgtypes::Lsn;
 use shard::{ListPart, Rebuilt, StripeSize, listed_lengths};
 
-use super::{Lookup, ReadFault};
+use super::{INDEXES_AT_A_TIME, Lookup, ReadFault};
 use crate::{layer_files::LayerFault, state::KeyClass};
 
 /// What the lists say as of a position.
@@ -50,7 +51,8 @@ impl Lookup {
                 Err(fault) => Err(fault),
             }
         };
-        let lists = futures_util::future::try_join_all(ListPart::overlapping(range).map(read)).await?;
+        let reads = futures_util::stream::iter(ListPart::overlapping(range).map(read));
+        let lists: Vec<_> = reads.buffered(INDEXES_AT_A_TIME).try_collect().await?;
         let mut listed = Listed::default();
         for (part, list) in ListPart::overlapping(range).zip(lists) {
             let keys = part.range().keys().intersection(&range.keys());

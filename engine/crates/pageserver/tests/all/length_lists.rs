@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use pgtypes::Lsn;
+use serde_json::Value;
 use wire::page::{GetSizes, PageMessage, ReaderRole};
 
 use crate::{
+    harness::eventually,
     resharding::{begin, finish, start_ready, switch},
     world::{PageServer, SHARD, STRIPING, World},
 };
@@ -86,4 +88,40 @@ fn lengths_are_right_before_the_lists_begin_and_through_splits_and_merges() {
         rounds.check(&serving);
         (version, next_shard) = (version + 3, next_shard + count);
     }
+}
+
+/// Such an heir starts without looking into most layers. If it took over, their only copies would go with its parent's disk.
+#[test]
+fn heir_with_lists_is_not_ready_if_object_storage_lacks_a_layer() {
+    let mut world = World::new("length-lists-lost");
+    world.describe();
+    world.server.settings.insert("length_lists_from_bytes", "\"0B\"".to_owned());
+    world.server.settings.insert("layer_bytes_target", "\"64KiB\"".to_owned());
+    world.server.start();
+    for _ in 0..2 {
+        world.write((0..1500).map(|stripe| stripe * STRIPING.stripe_blocks));
+        world.freeze();
+        world.server.call("POST", "/v1/compact");
+    }
+    let parents = [world.take_server()];
+    let mut heirs = begin(&parents, 0, SHARD.0 + 1, 1);
+    let dump = parents[0].call("GET", "/v1/layers");
+    // A list lies at the beginning of its part, so a layer that begins later and ends in the same part has none.
+    let hash = |key: &Value| u32::from_str_radix(&key.as_str().unwrap()[..8], 16).unwrap();
+    let has_no_list =
+        |it: &&Value| hash(&it["begin"]).saturating_sub(1) >> 26 == hash(&it["end"]) >> 26 && hash(&it["begin"]) > 0;
+    let without_list = dump["layers"].as_array().unwrap().iter().filter(|it| it["kind"] == "image").filter(has_no_list);
+    let names: Vec<_> = without_list.map(|layer| layer["id"].as_str().unwrap().split_once('/').unwrap().1).collect();
+    assert!(!names.is_empty());
+    for object in parents[0].objects_of("layers").iter().filter(|path| names.iter().any(|name| path.ends_with(name))) {
+        std::fs::remove_file(object).unwrap();
+    }
+
+    heirs[0].start();
+
+    eventually("the heir to miss layers", || {
+        let status = heirs[0].status();
+        assert_eq!(false, status["is_ready"], "{status}");
+        !status["lost_layers"].as_object().unwrap().is_empty()
+    });
 }
