@@ -21,6 +21,7 @@ from bench import (
     lakehouse,
     majors,
     migration,
+    old,
     operator_load,
     ordinary,
     pooler,
@@ -48,6 +49,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "sharded_ingest": (("P10-shards",), sharded_ingest.measure),
     "cold_start": (("P12-200MB", "P12-1GB", "P12-disks", "P12-tables", "P12-relation"), cold_start.measure),
     "cold_start_large": (("P12-5GB",), cold_start.measure_large),
+    "old": (("old",), old.measure),
     "replicas": (("R-start", "R-lag-p50", "R-lag-p99", "R-replay"), replicas.measure),
     "reshard": (("R-reshard-read", "R-reshard-commit", "R-reshard-500MB"), reshard.measure),
     "reshard_large": (("R-reshard-5GB",), reshard.measure_large),
@@ -92,6 +94,7 @@ LONG: Sequence[str] = (
     if os.environ.get("LAKEBASE_BENCH_LARGE")
     else (
         "cold_start_large",
+        "old",
         "reshard_large",
         "branch_large",
         "majors",

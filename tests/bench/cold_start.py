@@ -37,7 +37,7 @@ end $$
 """
 
 
-def _first_row(dsn: str, statement: str, alive: Callable[[], bool]) -> None:
+def first_row(dsn: str, statement: str, alive: Callable[[], bool]) -> None:
     """Repeats the statement until the server answers."""
     limit = time.monotonic() + LIMIT_SECONDS
     while True:
@@ -55,7 +55,7 @@ def _start_stock(server: StockServer) -> float:
     """Seconds from the start of PostgreSQL to the first row."""
     begun = time.perf_counter()
     server.process.start()
-    _first_row(server.dsn(), "select 1", lambda: server.process.is_running)
+    first_row(server.dsn(), "select 1", lambda: server.process.is_running)
     seconds = time.perf_counter() - begun
     server.stop()
     return seconds
@@ -71,7 +71,7 @@ def _start_ours(cluster: LocalCluster, statement: str, parameters: dict[str, str
         time.sleep(INTERVAL_SECONDS)
     granted = time.perf_counter()
     cluster.grant(writer)
-    _first_row(writer.dsn(), statement, lambda: writer.process.is_running)
+    first_row(writer.dsn(), statement, lambda: writer.process.is_running)
     end = time.perf_counter()
     return writer, end - begun, end - granted
 

@@ -14,9 +14,11 @@ import psycopg
 import pytest
 
 from lakebase_testing.cluster import LocalCluster, Writer
-from lakebase_testing.environment import IS_SOAK, give_to_postgres, scratch
+from lakebase_testing.environment import IS_SOAK, scratch
+from lakebase_testing.old_database import LAST_FILES, before_the_wraparound, last_files, use_ids
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import StockServer, amcheck, base_backup, number, parse_lsn, run_as_postgres, value
+from lakebase_testing.replicas import followed
 from lakebase_testing.shared_cluster import SharedCluster, amcheck_public
 
 _BLOCKS_PER_FILE = 131_072
@@ -144,29 +146,10 @@ def test_relations_grow_and_shrink_across_files_of_a_gigabyte() -> None:
 @pytest.mark.promise("Transaction ids and multixacts may wrap around between cold starts")
 def test_transaction_ids_pass_an_epoch_and_multixacts_their_end(directory: Path) -> None:
     """The 32-bit counters of an old database wrap around: a cold start right before or after that must neither reuse an id nor
-    take future ids for past ones.
+    take future ids for past ones. The files from before are truncated, also on a replica and in the page service.
     """
-    server = StockServer.create(directory, base_backup())
-    server.start()
-    with server.connect() as connection:
-        connection.execute("alter database template0 allow_connections on")
-    run_as_postgres(
-        "vacuumdb", "--all", "--freeze", "--host=127.0.0.1", f"--port={server.port}", "--username=postgres",
-    )  # fmt: skip
-    with server.connect() as connection:
-        connection.execute("alter database template0 allow_connections off")
-        connection.execute("vacuum freeze pg_database")
-    server.stop()
-    backup = server.data
-    # Six transactions and six multixacts before the wraparound.
-    run_as_postgres(
-        "pg_resetwal", "--pgdata", str(backup), "--next-transaction-id=4294967290", "--oldest-transaction-id=4294967285",
-        "--multixact-ids=4294967290,4294967290", "--multixact-offset=4294967290",
-    )  # fmt: skip
-    for name in ("pg_xact/0FFF", "pg_multixact/offsets/FFFF", "pg_multixact/members/14078"):
-        (backup / name).write_bytes(bytes(256 << 10))
-        give_to_postgres(backup / name)
-    parameters = {"autovacuum": "off", "max_prepared_transactions": "5"}
+    backup = before_the_wraparound(directory, ids_left=6)
+    parameters = {"autovacuum": "off", "max_prepared_transactions": "5", "track_commit_timestamp": "on"}
     with LocalCluster(members=1, page_service=PageServiceSettings(shards=1), backup=backup) as cluster:
         cluster.expect_log("WARN")
         writer = cluster.start_writer(parameters)
@@ -201,10 +184,16 @@ def test_transaction_ids_pass_an_epoch_and_multixacts_their_end(directory: Path)
                 assert number(connection, "select count(*) from t") == 1 + 3 * round_number
         with writer.connect() as connection:
             assert number(connection, "select pg_current_xact_id()::text::bigint >> 32") == 1
-            connection.execute("vacuum freeze t")
-            assert number(connection, "select count(*) from t") == 16
-            # The test leaves out the rest of amcheck: pg_resetwal has aged this database, and its catalogs no longer match what
-            # amcheck expects.
+            use_ids(connection, transactions=20, multixacts=20)
+            assert last_files(connection) == LAST_FILES
+            replica = cluster.start_replica(parameters)
+            connection.execute("alter database template0 allow_connections on")
+        run_as_postgres("vacuumdb", "--all", "--freeze", f"--maintenance-db={writer.dsn()}")
+        followed(writer, replica)
+        for compute in (replica, restarted(cluster, writer, parameters)):
+            with compute.connect() as connection:
+                assert (number(connection, "select count(*) from t"), last_files(connection)) == (16, set())
+        with compute.connect() as connection:
             connection.execute("create extension amcheck")
             connection.execute("select bt_index_check('t_pkey', true)")
 

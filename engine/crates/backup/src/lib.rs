@@ -33,5 +33,5 @@ pub use plan::{Contents, Plan, PlanError, SmallFile, Source, files_outside_wal, 
 pub use relations::{RelationError, RelationFile, RelationPages};
 pub use replica::{ReplicaSource, plan_replica};
 pub use slots::{Slots, WalLayout};
-pub use slru_files::SlruError;
+pub use slru_files::{SlruError, SlruFile, slru_pages_of_start};
 pub use synthetic_checkpoint::{SyntheticCheckpoint, WalFacts, WalFile, WalPageError, WalPiece};

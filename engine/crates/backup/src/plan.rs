@@ -25,7 +25,7 @@ use crate::{
         DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, RelationError, RelationFile, Unlogged, directory, relation_files,
     },
     slots::Slots,
-    slru_files::{SlruError, metadata_slru, slru_files},
+    slru_files::{SlruError, SlruFile, metadata_slru, slru_files},
     synthetic_checkpoint::{SyntheticCheckpoint, WalFacts, WalPageError},
     transaction_ids::settle_next_xid,
 };
@@ -35,7 +35,7 @@ use crate::{
 pub struct Source<'a> {
     /// Summary of the log at X, which is its `record_end`.
     pub summary: FrameSummary,
-    /// All metadata values and SLRU pages, with their keys.
+    /// All metadata values, with their keys. SLRU pages are listed, given, or both.
     pub metadata: Vec<(Key, Vec<u8>)>,
     /// Length in blocks of every fork that exists.
     pub forks: &'a [(RelFileLocator, Fork, u32)],
@@ -68,6 +68,10 @@ pub struct Contents {
     pub files: Vec<SmallFile>,
     /// Relation files, with their lengths.
     pub relations: Vec<RelationFile>,
+    /// Files of SLRUs that are not among `files`, because pages of them are still to be fetched.
+    pub slru_files: Vec<SlruFile>,
+    /// Whether the page service has listed the SLRU pages. Only then does it serve single ones.
+    pub are_slrus_served: bool,
     /// Blocks in one segment file of a relation.
     pub segment_blocks: u32,
     /// Contents of `pg_control`; [`Contents::control_file`] encodes the file.
@@ -162,7 +166,8 @@ impl Plan {
 pub fn plan(mut source: Source<'_>) -> Result<Plan, PlanError> {
     let mut listing = listing_of(mem::take(&mut source.metadata))?;
     let mut counters = listing.counters.clone().ok_or(PlanError::NoCounters)?;
-    settle_next_xid(&mut counters, source.summary.max_full_xid, &mut listing.slru_pages)?;
+    let listed = listing.listed_slru_pages.clone().unwrap_or_default();
+    settle_next_xid(&mut counters, source.summary.max_full_xid, &listed, &mut listing.slru_pages)?;
     let template = control_template(&listing)?;
     let checkpoint = synthetic_checkpoint(&source, &counters, &template)?;
     let control = control(template, &counters, &checkpoint, source.time);
@@ -204,7 +209,10 @@ pub(crate) fn contents(
     files.extend(maps.files);
     left_out.extend(maps.left_out);
     files.extend(database_files(&listing, control.major));
-    files.extend(slru_files(mem::take(&mut listing.slru_pages))?);
+    let are_slrus_served = listing.listed_slru_pages.is_some();
+    let listed = listing.listed_slru_pages.take().unwrap_or_default();
+    let (known, slru_files) = slru_files(mem::take(&mut listing.slru_pages), &listed)?;
+    files.extend(known);
     files.extend(two_phase_files(&listing)?);
     files.push(SmallFile {
         path: String::from("pg_logical/replorigin_checkpoint"),
@@ -218,7 +226,18 @@ pub(crate) fn contents(
     directories
         .extend(listing.databases.iter().filter_map(|database| directory(*database)).filter(|path| path != "global"));
     let useless_maps = maps.useless;
-    Ok(Contents { directories, files, relations, segment_blocks, control, left_out, useless_maps, in_tablespaces })
+    Ok(Contents {
+        directories,
+        files,
+        relations,
+        slru_files,
+        are_slrus_served,
+        segment_blocks,
+        control,
+        left_out,
+        useless_maps,
+        in_tablespaces,
+    })
 }
 
 fn has_directory(relation: RelFileLocator) -> bool {

@@ -25,7 +25,7 @@ const STANDBY_SIGNAL: &str = "standby.signal";
 pub struct ReplicaSource<'a> {
     /// The last checkpoint in the log.
     pub checkpoint: CheckpointRecord,
-    /// All metadata values and SLRU pages, with their keys.
+    /// All metadata values, with their keys. SLRU pages are listed, given, or both.
     pub metadata: Vec<(Key, Vec<u8>)>,
     /// Length in blocks of every fork that exists.
     pub forks: &'a [(RelFileLocator, Fork, u32)],

@@ -4,6 +4,7 @@ use alloc::{collections::BTreeMap, vec, vec::Vec};
 
 use layers::Slru;
 use metadata::{Counters, SLRU_PAGE_BYTES};
+use shard::SlruPages;
 
 use crate::{plan::PlanError, slru_files::metadata_slru};
 
@@ -11,21 +12,25 @@ use crate::{plan::PlanError, slru_files::metadata_slru};
 const FIRST_NORMAL_XID: u64 = 3;
 
 /// Advances the next transaction id past `max_full_xid`, but not beyond the pages of `pg_xact`. A page server may have rounded up
-/// its counters beyond them, and PostgreSQL reads the page of the next id when it starts (`TrimCLOG`).
+/// its counters beyond them, and PostgreSQL reads the page of the next id when it starts (`TrimCLOG`). A page
+/// exists if it is `listed`, or among `pages`.
 ///
 /// # Errors
 /// The log uses ids whose page does not exist, so a value was lost.
 pub(crate) fn settle_next_xid(
     counters: &mut Counters,
     max_full_xid: u64,
+    listed: &SlruPages,
     pages: &mut BTreeMap<(Slru, u32), Vec<u8>>,
 ) -> Result<(), PlanError> {
     counters.observe(max_full_xid);
-    let next = &mut counters.checkpoint.next_full_xid;
     let per_page = u64::from(metadata::Slru::TransactionStatus.entries_per_page());
     let epoch_pages = (1u64 << 32) / per_page;
     let in_epoch = |full_page: u64| (full_page % epoch_pages) as u32;
-    let has_page = |full_page: u64| pages.contains_key(&(Slru::TransactionStatus, in_epoch(full_page)));
+    let exists = |slru, page| listed.contains(slru, page) || pages.contains_key(&(slru, page));
+    check_multixacts(&counters.checkpoint, exists)?;
+    let next = &mut counters.checkpoint.next_full_xid;
+    let has_page = |full_page: u64| exists(Slru::TransactionStatus, in_epoch(full_page));
     // Reserved ids need no page.
     let end = if *next & 0xFFFF_FFFF <= FIRST_NORMAL_XID { *next & !0xFFFF_FFFF } else { *next };
     let last_page = end.saturating_sub(1) / per_page;
@@ -40,19 +45,20 @@ pub(crate) fn settle_next_xid(
     // it starts.
     if *next & 0xFFFF_FFFF <= FIRST_NORMAL_XID {
         *next = *next & !0xFFFF_FFFF | FIRST_NORMAL_XID;
-        pages.entry((Slru::TransactionStatus, 0)).or_insert_with(|| vec![0; SLRU_PAGE_BYTES]);
+        if !has_page(0) {
+            pages.insert((Slru::TransactionStatus, 0), vec![0; SLRU_PAGE_BYTES]);
+        }
     }
-    check_multixacts(counters, pages)
+    Ok(())
 }
 
 /// Checks the pages that `TrimMultiXact` reads when PostgreSQL starts.
-fn check_multixacts(counters: &Counters, pages: &BTreeMap<(Slru, u32), Vec<u8>>) -> Result<(), PlanError> {
-    let checkpoint = &counters.checkpoint;
+fn check_multixacts(checkpoint: &pgformat::CheckPoint, exists: impl Fn(Slru, u32) -> bool) -> Result<(), PlanError> {
     for (slru, id) in
         [(Slru::MultixactOffsets, checkpoint.next_multi), (Slru::MultixactMembers, checkpoint.next_multi_offset)]
     {
         let page = metadata_slru(slru).page_of(id);
-        if id % metadata_slru(slru).entries_per_page() != 0 && !pages.contains_key(&(slru, page)) {
+        if id % metadata_slru(slru).entries_per_page() != 0 && !exists(slru, page) {
             return Err(PlanError::MissingPage { slru, page });
         }
     }
@@ -102,7 +108,7 @@ mod tests {
         ] {
             let mut counters = counters(in_counters);
             let mut pages = pages(existing);
-            let result = settle_next_xid(&mut counters, max, &mut pages);
+            let result = settle_next_xid(&mut counters, max, &SlruPages::default(), &mut pages);
             let found = result.is_ok().then_some(counters.checkpoint.next_full_xid);
             assert_eq!(expected, found, "counters {in_counters}, log {max}, pages {existing:?}");
             if let Some(next) = found.filter(|next| next % 32_768 != 0) {
@@ -117,6 +123,6 @@ mod tests {
         let mut counters = counters(700);
         counters.checkpoint.next_multi_offset = 1637;
         let missing = PlanError::MissingPage { slru: Slru::MultixactMembers, page: 1 };
-        assert_eq!(Err(missing), settle_next_xid(&mut counters, 0, &mut pages(&[0])));
+        assert_eq!(Err(missing), settle_next_xid(&mut counters, 0, &SlruPages::default(), &mut pages(&[0])));
     }
 }

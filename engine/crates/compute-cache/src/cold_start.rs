@@ -1,7 +1,7 @@
-//! Writes the PGDATA of a cold start: the files of `backup`'s plan, relation files as holes of the right length, and the block
+//! Writes the PGDATA of a cold start: the files of `backup`'s plan, files of relations and SLRUs as holes of the right length, and the block
 //! map that marks their blocks as absent.
 //!
-//! The cost is that of creating one file for each relation, whatever its size. Nothing is synced: after a crash PGDATA is made
+//! The cost is that of creating one file for each relation, whatever its size, and for each 256 KiB of SLRUs. Nothing is synced: after a crash PGDATA is made
 //! again.
 
 use std::{
@@ -17,11 +17,14 @@ use compute_postgres::{
     Futex, SharedBlocks, User,
     restore::{RestoreError, set_owner, write_as_user},
 };
+use layers::Slru;
 use pageclient::Gap;
 use pgtypes::Lsn;
 use vfs_abi::blocks::{
-    BLOCK_BYTES, EVICT_ALWAYS, EVICT_BY_AGENT, FILE_BLOCKS_MAX, FileKey, Layout, LayoutFault, MapFull,
+    BLOCK_BYTES, BlockMap, EVICT_ALWAYS, EVICT_BY_AGENT, FILE_BLOCKS_MAX, FileKey, INIT_FORK, Layout, LayoutFault,
+    MapFull,
 };
+use vfs_abi::slru;
 use wal::{Fork, RelFileLocator};
 
 use crate::{
@@ -103,7 +106,15 @@ pub fn write_pgdata(
             }
         }
     }
+    sparse.extend(plan.slru_files.iter().map(|file| SparseFile { path: file.path().into(), bytes: file.bytes() }));
     make_files(draft, &sparse, user, interrupted)?;
+    for file in plan.slru_files.iter().filter(|file| !file.local.is_empty()) {
+        let path = draft.join(file.path());
+        let opened = OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW).open(&path).map_err(at(&path))?;
+        for (page, bytes) in &file.local {
+            opened.write_all_at(bytes, u64::from(*page) * BLOCK_BYTES).map_err(at(&path))?;
+        }
+    }
     for file in plan.files.iter().chain([&plan.control_file()]) {
         write_as_user(&draft.join(&file.path), &file.contents, user)?;
     }
@@ -136,7 +147,7 @@ pub fn initial_block_map(
     begin: Lsn,
     evict: Evict,
 ) -> Result<SharedBlocks, ColdStartError> {
-    let blocks = SharedBlocks::create(layout_for(plan.relations.len())?)?;
+    let blocks = SharedBlocks::create(layout_for(plan.relations.len() + plan.slru_files.len())?)?;
     let map = blocks.map();
     // Everything before `begin` is committed. A standby may read pages as of `begin` and of later positions that it has replayed.
     map.initialise(begin.0, begin.0);
@@ -151,6 +162,7 @@ pub fn initial_block_map(
         };
         map.add_file(key_of(file), absent_below, unlogged, &Futex)?;
     }
+    add_slrus(&map, plan)?;
     for Gap { relation, fork, blocks } in gaps {
         let mut first = blocks.start;
         while first < blocks.end {
@@ -165,6 +177,21 @@ pub fn initial_block_map(
         }
     }
     Ok(blocks)
+}
+
+/// Adds the SLRU files that have absent pages. The library adds the others when they are opened.
+fn add_slrus(map: &BlockMap<'_>, plan: &Contents) -> Result<(), MapFull> {
+    for file in &plan.slru_files {
+        let added = map.add_file(slru::key(file.slru as u32, file.segment), file.pages(), false, &Futex)?;
+        for page in (0..file.pages()).filter(|page| !file.is_absent(*page)) {
+            map.keep_local(added, page, page + 1, &Futex)?;
+        }
+    }
+    // An older page server cannot give back an evicted page. With an init fork an SLRU counts as unlogged, and its pages are spilled.
+    for number in Slru::ALL.into_iter().filter(|_| !plan.are_slrus_served) {
+        map.add_file(FileKey { fork: INIT_FORK, ..slru::key(number as u32, 0) }, 0, true, &Futex)?;
+    }
+    Ok(())
 }
 
 /// The sizes of a map for this many relation files.

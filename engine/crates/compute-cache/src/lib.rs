@@ -25,6 +25,7 @@ mod relief;
 mod replica_base;
 mod slot_wal;
 mod sparse;
+mod start_metadata;
 #[cfg(test)]
 #[path = "../../compute-postgres/src/symlink_trap.rs"]
 mod symlink_trap;

@@ -39,6 +39,7 @@ use crate::{
     free_space::ChangedMap,
     hot_blocks::{HOT_BLOCKS_FILE, HotBlocks},
     replica_base::{BASE_BACKUP_LIMIT, ReplicaBase, ReplicaBaseError, replica_base},
+    start_metadata::start_metadata,
 };
 
 /// Most commands that may wait. The agent waits for the result of most, so there is never more than a handful.
@@ -419,7 +420,7 @@ async fn base_backup(
         }
     };
     let lengths = client.sizes(at, deadline).map_err(BaseBackupError::from);
-    let metadata = client.metadata(at, deadline).map_err(BaseBackupError::from);
+    let metadata = start_metadata(client, at, deadline).map_err(BaseBackupError::from);
     let (lengths, metadata, tail) = try_join3(lengths, metadata, tail).await?;
     // Every shard has answered by now, so the highest ingested position is known.
     check_end(client, at)?;

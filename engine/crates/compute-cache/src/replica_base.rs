@@ -16,7 +16,7 @@ use pgtypes::Lsn;
 use wal::{Fork, RelFileLocator};
 use wire::page::{NEWEST, PageErrorCode};
 
-use crate::{cache::LEASE_SECONDS, pages::read};
+use crate::{cache::LEASE_SECONDS, pages::read, start_metadata::start_metadata};
 
 /// Longest time for one request of a base backup. After that the agent reports the delay and asks again.
 pub const BASE_BACKUP_LIMIT: Duration = Duration::from_secs(10);
@@ -109,7 +109,7 @@ pub async fn replica_base(
         _ => ReplicaBaseError::Pages(error),
     })?;
     let lengths = client.sizes(place.redo, deadline).map_err(ReplicaBaseError::from);
-    let metadata = client.metadata(place.redo, deadline).map_err(ReplicaBaseError::from);
+    let metadata = start_metadata(client, place.redo, deadline).map_err(ReplicaBaseError::from);
     let record = fetch_tail(safekeepers, greeting, place.bytes_begin(), place.end).map_err(ReplicaBaseError::from);
     let (lengths, mut metadata, record) = try_join3(lengths, metadata, record).await?;
     // Maps are uploaded after the checkpoint that wrote them. Those as of its redo position lack the VACUUMs since the checkpoint

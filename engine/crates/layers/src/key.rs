@@ -87,6 +87,17 @@ pub enum Slru {
     CommitTimestamps,
 }
 
+impl Slru {
+    /// In the order of their numbers.
+    pub const ALL: [Slru; 4] =
+        [Slru::TransactionStatus, Slru::MultixactOffsets, Slru::MultixactMembers, Slru::CommitTimestamps];
+
+    /// Directory of the SLRU's files, for messages.
+    pub const fn directory(self) -> &'static str {
+        ["pg_xact", "pg_multixact/offsets", "pg_multixact/members", "pg_commit_ts"][self as usize]
+    }
+}
+
 /// The bytes are no key of a kind that this version knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("unknown kind of key")]
@@ -196,6 +207,11 @@ impl Key {
         Key::compose(0, kind::SLRU, [0; 3], slru as u8, page)
     }
 
+    /// Key of the list of an SLRU's pages in an answer of the page protocol. Layers do not have it, and no page has its number.
+    pub fn slru_list(slru: Slru) -> Key {
+        Key::slru(slru, u32::MAX)
+    }
+
     fn compose(hash: u32, kind: u8, numbers: [u32; 3], fork: u8, block: u32) -> Key {
         let mut bytes = [0; KEY_BYTES];
         bytes[..4].copy_from_slice(&hash.to_be_bytes());
@@ -257,11 +273,7 @@ impl Key {
                 metadata::NOTES => Metadata::Notes { hash: self.hash(), topic: relation as u8 },
                 _ => return Err(UnknownKey),
             }),
-            kind::SLRU => {
-                let slrus =
-                    [Slru::TransactionStatus, Slru::MultixactOffsets, Slru::MultixactMembers, Slru::CommitTimestamps];
-                KeyKind::Slru(*slrus.get(usize::from(fork)).ok_or(UnknownKey)?, block)
-            }
+            kind::SLRU => KeyKind::Slru(*Slru::ALL.get(usize::from(fork)).ok_or(UnknownKey)?, block),
             kind::STRIPE_SIZE => KeyKind::StripeSize { relation: locator, fork: fork_of_number(fork)?, stripe: block },
             kind::BLOCK => KeyKind::Block { relation: locator, fork: fork_of_number(fork)?, block },
             _ => return Err(UnknownKey),
@@ -317,6 +329,11 @@ pub struct KeyRange {
 
 impl KeyRange {
     pub const ALL: KeyRange = KeyRange { begin: Key::MIN, end: Key::MAX };
+
+    /// The keys of all SLRU pages. Those of metadata lie before them.
+    pub fn slrus() -> KeyRange {
+        KeyRange { begin: Key::slru(Slru::TransactionStatus, 0), end: Key::slru_list(Slru::CommitTimestamps) }
+    }
 
     pub fn contains(&self, key: Key) -> bool {
         self.begin <= key && key < self.end

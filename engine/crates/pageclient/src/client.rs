@@ -9,11 +9,11 @@ use std::{
 
 use driver::Event;
 use futures_util::future::{select, try_join_all};
-use layers::{Key, ShardId, stripe_hash};
+use layers::{Key, ShardId, Slru, stripe_hash};
 use pgtypes::{Instant, Lsn};
 use wire::{
     append::WireError,
-    page::{PAGE_BYTES, PAGES_MAX, PageErrorCode, PageProgress, ReaderRole, ScratchAction},
+    page::{PAGE_BYTES, PAGES_MAX, PageErrorCode, PageProgress, ReaderRole, ScratchAction, slru_of},
 };
 
 use crate::{
@@ -191,6 +191,11 @@ impl PageClient {
         self.shared.map().link(self.hash_of(relation, block)).address().shard
     }
 
+    /// The shard that has the metadata and the SLRUs.
+    pub fn shard_of_metadata(&self) -> ShardId {
+        self.shared.map().link(0).address().shard
+    }
+
     /// Reads any number of blocks above 0. The read is divided at the bounds of stripes and at the request's limit, and all parts
     /// are requested at once.
     ///
@@ -202,7 +207,8 @@ impl PageClient {
         let piece = |first_block: u32, count: u16| async move {
             let stripe = self.shared.config.striping.stripe_of(first_block);
             let request = Request::Pages { relation, fork, first_block, count, request_lsn, not_modified_since };
-            match self.call(stripe_hash(relation.relation, stripe), &request, &name, deadline).await? {
+            let hash = if slru_of(relation).is_some() { 0 } else { stripe_hash(relation.relation, stripe) };
+            match self.call(hash, &request, &name, deadline).await? {
                 Answer::Pages { lsn, bytes } => Ok(Pages { lsn, bytes }),
                 answer => unreachable!("{answer:?} was not gathered for pages"),
             }
@@ -253,6 +259,19 @@ impl PageClient {
     /// There was no answer before `deadline`, or it was invalid.
     pub async fn metadata(&self, at: Lsn, deadline: Instant) -> Result<Metadata, PageError> {
         self.some_metadata(at, true, deadline).await
+    }
+
+    /// All metadata as of `at`, with the lists of the SLRUs' pages. Page servers of preview 4 have no lists, and serve no single
+    /// pages of SLRUs: from them the answer has all pages instead.
+    ///
+    /// # Errors
+    /// As [`PageClient::metadata`].
+    pub async fn metadata_with_slru_lists(&self, at: Lsn, deadline: Instant) -> Result<Metadata, PageError> {
+        let metadata = self.metadata_without_slrus(at, deadline).await?;
+        match metadata.values.iter().any(|(key, _)| *key == Key::slru_list(Slru::TransactionStatus)) {
+            true => Ok(metadata),
+            false => self.metadata(at, deadline).await,
+        }
     }
 
     /// Like [`PageClient::metadata`], but without SLRU pages, which are most of the data.

@@ -1,11 +1,14 @@
 //! Errors of requests: what was requested from which page server, and why it failed.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
-use layers::ShardId;
+use layers::{ShardId, Slru};
 use pgtypes::Lsn;
 use wal::{Fork, RelFileLocator};
-use wire::{append::WireError, page::PageErrorCode};
+use wire::{
+    append::WireError,
+    page::{PageErrorCode, slru_of, slru_relation},
+};
 
 /// A failed request. The text is for the person who has to act.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -60,6 +63,14 @@ pub struct BlockRead {
     pub not_modified_since: Lsn,
 }
 
+impl BlockRead {
+    /// A read of pages of an SLRU as of `at`.
+    pub fn of_slru(slru: Slru, pages: Range<u32>, at: Lsn) -> BlockRead {
+        let (relation, first_block, count) = (slru_relation(slru), pages.start, pages.end - pages.start);
+        BlockRead { relation, fork: Fork::Main, first_block, count, request_lsn: at, not_modified_since: at }
+    }
+}
+
 /// What a failed request asked for, for error texts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestName {
@@ -83,7 +94,12 @@ impl fmt::Display for RequestName {
         match self {
             RequestName::Pages(read) => {
                 let BlockRead { relation, fork, first_block, count, request_lsn, not_modified_since } = read;
-                write!(f, "read relation {}/{}/{}", relation.tablespace, relation.database, relation.relation)?;
+                match slru_of(*relation) {
+                    Some(slru) => write!(f, "read {}", slru.directory())?,
+                    None => {
+                        write!(f, "read relation {}/{}/{}", relation.tablespace, relation.database, relation.relation)?
+                    }
+                }
                 match fork {
                     Fork::Main => {}
                     Fork::FreeSpaceMap => f.write_str(" (fsm)")?,

@@ -6,16 +6,16 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::Either;
 use identity::Call;
-use layers::{Key, KeyKind};
+use layers::{Key, KeyKind, Slru};
 use pgtypes::Lsn;
 use redo::{PAGE_BYTES, Page};
-use shard::{Advisory, Presence, StripeOf, is_kept_by_itself, rebuild_page};
+use shard::{Advisory, Presence, Rebuilt, StripeOf, is_kept_by_itself, rebuild_page};
 use shardstore::Standing;
 use wal::{Fork, RelFileLocator};
 use wire::page::{
     AdvisoryTaken, FindLsn, GetMetadata, GetPages, GetSizes, LeaseGranted, LsnFound, MetadataPart, NEWEST,
     PageErrorCode, PageFailed, PageMessage, Pages, ReaderRole, SIZES_MAX, Sizes, StripeLength, TakeLease,
-    metadata_parts,
+    metadata_parts, slru_of,
 };
 
 use crate::{
@@ -134,7 +134,10 @@ pub async fn answer(owner: &Owner, session: &Session, request: Request) {
     let result = match check_term(owner, session.role) {
         Err(failure) => Err(failure),
         Ok(()) => match request {
-            Request::Pages(request) => pages(owner, session, request).await,
+            Request::Pages(request) => match slru_of(request.relation) {
+                Some(slru) => slru_pages(owner, session, slru, request).await,
+                None => pages(owner, session, request).await,
+            },
             Request::Sizes(request) => sizes(owner, session, request).await,
             Request::Metadata(request) => metadata(owner, session, request).await,
             Request::Lease(request) => lease(owner, session, request),
@@ -262,8 +265,40 @@ async fn pages(owner: &Owner, session: &Session, request: GetPages) -> Result<()
             driver::yield_now().await;
         }
     }
+    send_pages(owner, session, (id, lsn), bytes, begun)
+}
+
+/// Answers a request for pages of an SLRU. A page that does not exist is an error: zeros would say that its transactions aborted.
+async fn slru_pages(owner: &Owner, session: &Session, slru: Slru, request: GetPages) -> Result<(), Failure> {
+    let begun = driver::now();
+    until_ingested(owner, request.not_modified_since).await?;
+    check_term(owner, session.role)?;
+    let lsn = request.request_lsn.min(owner.positions.ingested());
+    let keys: Vec<Key> = (request.first_block..).take(request.count.into()).map(|page| Key::slru(slru, page)).collect();
+    if keys.len() > 1 {
+        owner.lookup.prefetch(&keys, lsn, Lsn::INVALID).await;
+    }
+    let mut bytes = Vec::with_capacity(keys.len() * PAGE_BYTES);
+    // One after the other: a page of `pg_xact` may have 32,768 records.
+    for key in keys {
+        match owner.lookup.value(key, lsn).await.map_err(|fault| failure_of(&fault))? {
+            Rebuilt::Page(page) => bytes.extend_from_slice(&page.0),
+            Rebuilt::Absent | Rebuilt::Bytes(_) => return Err(failure_of(&ReadFault::NoSuchBlock { key, lsn })),
+        }
+        driver::yield_now().await;
+    }
+    send_pages(owner, session, (request.id, lsn), bytes, begun)
+}
+
+fn send_pages(
+    owner: &Owner,
+    session: &Session,
+    (id, lsn): (u64, Lsn),
+    bytes: Vec<u8>,
+    begun: pgtypes::Instant,
+) -> Result<(), Failure> {
     let metrics = &owner.process.metrics;
-    metrics.pages.inc_by(keys.len() as u64);
+    metrics.pages.inc_by((bytes.len() / PAGE_BYTES) as u64);
     let message = PageMessage::Pages(Pages::new(id, lsn, &bytes));
     let mut head = Vec::new();
     if let Err(error) = wire::page::encode(&message, &mut head) {
@@ -340,12 +375,18 @@ async fn metadata(owner: &Owner, session: &Session, request: GetMetadata) -> Res
     // Files that wait for a position are newer than those in layers.
     let newer = if lsn >= owner.positions.ingested() { owner.intake.waiting_advisories() } else { BTreeMap::new() };
     let mut keys = owner.lookup.keys_at(lsn, KeyClass::Metadata, false).await.map_err(|fault| failure_of(&fault))?;
-    keys.extend(newer.keys());
+    let slrus = owner.lookup.slru_pages_at(lsn).await.map_err(|fault| failure_of(&fault))?;
+    // An empty list is sent, too: by the lists a reader knows that it may ask for single pages.
+    let lists: BTreeMap<Key, Vec<u8>> = match request.slrus {
+        true => BTreeMap::new(),
+        false => Slru::ALL.into_iter().map(|slru| (Key::slru_list(slru), slrus.list(slru))).collect(),
+    };
+    if request.slrus {
+        keys.extend(slrus.keys());
+    }
+    keys.extend(newer.keys().chain(lists.keys()));
     keys.sort_unstable();
     keys.dedup();
-    if !request.slrus {
-        keys.retain(|key| !matches!(key.kind(), Ok(KeyKind::Slru(..))));
-    }
     let mut chunks = keys.chunks(METADATA_AT_A_TIME).peekable();
     if chunks.peek().is_none() {
         session.outbox.push(&PageMessage::MetadataPart(MetadataPart {
@@ -356,10 +397,12 @@ async fn metadata(owner: &Owner, session: &Session, request: GetMetadata) -> Res
         }));
     }
     while let Some(keys) = chunks.next() {
-        let older: Vec<Key> = keys.iter().filter(|key| !newer.contains_key(key)).copied().collect();
+        let older: Vec<Key> =
+            keys.iter().filter(|key| !newer.contains_key(key) && !lists.contains_key(key)).copied().collect();
         let values = owner.lookup.values_of(&older, lsn).await.map_err(|fault| failure_of(&fault))?;
         let mut borrowed: Vec<(Key, &[u8])> = values.iter().map(|(key, value)| (*key, &value[..])).collect();
         let new = keys.iter().filter_map(|key| newer.get_key_value(key)).filter(|(_, value)| !value.is_empty());
+        let new = new.chain(keys.iter().filter_map(|key| lists.get_key_value(key)));
         borrowed.extend(new.map(|(key, value)| (*key, &value[..])));
         borrowed.sort_unstable_by_key(|(key, _)| *key);
         for part in metadata_parts(request.id, lsn, &borrowed, chunks.peek().is_none()) {

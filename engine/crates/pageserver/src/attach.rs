@@ -315,11 +315,9 @@ async fn load_ingest(owner: &Owner, mut spare_blocks: u64) -> Result<(), StartEr
                     }
                     _ => None,
                 };
-                let loaded = match (value, key.kind()) {
-                    (Ok(shard::Rebuilt::Absent), _) => return Ok(()),
-                    (Ok(shard::Rebuilt::Bytes(bytes)), _) => ingest.borrow_mut().load(*key, &bytes).map(|()| true),
-                    // Ingest needs only the keys of SLRU pages.
-                    (_, Ok(KeyKind::Slru(..))) => ingest.borrow_mut().load(*key, &[]).map(|()| true),
+                let loaded = match value {
+                    Ok(shard::Rebuilt::Absent) => return Ok(()),
+                    Ok(shard::Rebuilt::Bytes(bytes)) => ingest.borrow_mut().load(*key, &bytes).map(|()| true),
                     _ => Ok(false),
                 };
                 let is_known = loaded.unwrap_or_else(|error| {
@@ -336,6 +334,11 @@ async fn load_ingest(owner: &Owner, mut spare_blocks: u64) -> Result<(), StartEr
             });
             futures_util::future::join_all(loads).await.into_iter().collect::<Result<(), StartError>>()?;
         }
+    }
+    if owner.range().begin == 0 {
+        let (pages, are_all) =
+            until_read(owner, || owner.lookup.slru_pages_in_layers(lsn, true)).await?.unwrap_or_default();
+        ingest.borrow_mut().load_slru_pages(pages, if are_all { lsn } else { pgtypes::Lsn::MAX });
     }
     owner.intake.start_from(ingest.into_inner(), listed.parts);
     let state = owner.state.borrow();

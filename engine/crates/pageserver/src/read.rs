@@ -7,6 +7,7 @@ pub mod commit_records;
 pub mod commit_times;
 pub mod lengths;
 mod scattered;
+mod slrus;
 pub mod transactions;
 
 use std::{
@@ -443,7 +444,7 @@ impl Lookup {
     pub async fn keys_at(&self, lsn: Lsn, wanted: KeyClass, lost_left_out: bool) -> Result<Vec<Key>, ReadFault> {
         let keys = match wanted {
             KeyClass::StripeSizes | KeyClass::Notes => self.process.config.range().keys(),
-            KeyClass::Metadata => KeyRange { begin: Key::MIN, end: Key::first_of_hash(1) },
+            KeyClass::Metadata => KeyRange { begin: Key::MIN, end: KeyRange::slrus().begin },
         };
         self.keys_in(keys, lsn, wanted, lost_left_out).await
     }

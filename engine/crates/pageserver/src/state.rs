@@ -419,6 +419,18 @@ impl State {
         let files = self.map.layers_at(keys, lsn).map(|layer| (layer.id, layer.keys.intersection(&keys)));
         (found, files.collect())
     }
+
+    /// The kind of the last value up to `lsn` of each SLRU page in each layer in memory, the oldest layer first.
+    pub fn slru_changes_in_memory(&self, lsn: Lsn) -> Vec<(Key, ValueKind)> {
+        let (slrus, mut changes) = (KeyRange::slrus(), Vec::new());
+        for layer in self.frozen.iter().map(|frozen| &frozen.layer).chain([&self.open]) {
+            for key in layer.keys().filter(|key| slrus.contains(*key)) {
+                let last = layer.values_of(key).filter(|value| value.lsn <= lsn).max_by_key(|value| value.lsn);
+                changes.extend(last.map(|value| (key, value.kind)));
+            }
+        }
+        changes
+    }
 }
 
 /// The kind of keys to list.
@@ -426,7 +438,7 @@ impl State {
 pub enum KeyClass {
     /// Keys of the lengths of stripes.
     StripeSizes,
-    /// Keys of metadata and of SLRU pages.
+    /// Keys of metadata, without SLRU pages.
     Metadata,
     Notes,
 }
@@ -437,12 +449,12 @@ impl KeyClass {
             Ok(KeyKind::StripeSize { .. }) => self == KeyClass::StripeSizes,
             Ok(KeyKind::Metadata(layers::Metadata::Notes { .. })) => self == KeyClass::Notes,
             Ok(KeyKind::Metadata(layers::Metadata::Lengths { .. })) => false,
-            Ok(KeyKind::Metadata(_) | KeyKind::Slru(..)) => self == KeyClass::Metadata,
-            Ok(KeyKind::Block { .. }) | Err(_) => false,
+            Ok(KeyKind::Metadata(_)) => self == KeyClass::Metadata,
+            Ok(KeyKind::Block { .. } | KeyKind::Slru(..)) | Err(_) => false,
         }
     }
 
-    /// Adds the wanted keys in an index. Skips blocks, which are many and come last within each hash.
+    /// Adds the wanted keys in an index. Skips SLRU pages and blocks, which are many. Blocks come last within each hash.
     pub fn collect(self, index: &Index, keys: KeyRange, found: &mut BTreeSet<Key>) {
         let mut begin = keys.begin;
         loop {
@@ -452,6 +464,9 @@ impl KeyClass {
                     found.insert(key);
                 } else if matches!(key.kind(), Ok(KeyKind::Block { .. })) {
                     jump = key.hash().checked_add(1).map(Key::first_of_hash);
+                    break;
+                } else if matches!(key.kind(), Ok(KeyKind::Slru(..))) {
+                    jump = Some(KeyRange::slrus().end.max(key.next()));
                     break;
                 }
             }

@@ -109,6 +109,18 @@ impl Ingest {
         Ok(())
     }
 
+    /// Loads all SLRU pages at once. `known_from` is their position, or [`Lsn::MAX`] if some may be missing.
+    pub fn load_slru_pages(&mut self, pages: crate::SlruPages, known_from: Lsn) {
+        if let Some(metadata) = &mut self.metadata {
+            (metadata.slrus.pages, metadata.slrus.known_from) = (pages, known_from);
+        }
+    }
+
+    /// The SLRU pages as of `lsn`, which is ingested; `None` if only the layers know them.
+    pub fn slru_pages_at(&self, lsn: Lsn) -> Option<crate::SlruPages> {
+        self.metadata.as_ref()?.slrus.at(lsn)
+    }
+
     /// Loads a key whose value cannot be read. Returns `false` if later records build on this value. What ingest makes without it
     /// then must not become durable, since it would remain wrong when the lost value can be read again.
     pub fn load_unknown(&mut self, key: Key) -> bool {

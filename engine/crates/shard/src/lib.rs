@@ -25,6 +25,7 @@ mod next_xid;
 mod note_taker;
 mod notes;
 mod rebuild;
+mod slru_pages;
 mod stripe_size;
 mod values;
 
@@ -41,5 +42,6 @@ pub use next_xid::last_xids;
 pub use note_taker::NoteTaker;
 pub use notes::{Note, NoteKind, Sheet, Subject, Topic};
 pub use rebuild::{Presence, Rebuilt, poison, rebuild, rebuild_page};
+pub use slru_pages::{SlruListError, SlruPages};
 pub use stripe_size::{STRIPE_SIZE_BYTES, StripeSize, StripeSizeError, stripe_size_key_of};
 pub use values::Put;

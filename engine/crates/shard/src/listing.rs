@@ -12,6 +12,7 @@ use redo::Database;
 use crate::{
     advisory::{Advisory, AdvisoryError},
     metadata_state::{LoadError, origin_of_value},
+    slru_pages::{SlruListError, SlruPages},
 };
 
 /// All metadata of a cluster as of one position.
@@ -29,7 +30,10 @@ pub struct MetadataListing {
     /// The values of logical slots, which [`metadata::Slot`] reads.
     pub slots: Vec<Vec<u8>>,
     pub advisory: Vec<Advisory>,
+    /// The SLRU pages whose contents are among the values.
     pub slru_pages: BTreeMap<(Slru, u32), Vec<u8>>,
+    /// The SLRU pages that the page service has. `None` if it sent no lists, but all contents.
+    pub listed_slru_pages: Option<SlruPages>,
 }
 
 /// A value of the listing is damaged.
@@ -41,6 +45,8 @@ pub enum ListingError {
     /// The value of a file outside WAL cannot be decoded.
     #[error(transparent)]
     Advisory(#[from] AdvisoryError),
+    #[error(transparent)]
+    SlruList(#[from] SlruListError),
     /// The key belongs to a relation, or to a later version of the engine.
     #[error("{0:?} is no key of metadata")]
     Key(Key),
@@ -54,6 +60,9 @@ impl MetadataListing {
     pub fn add(&mut self, key: Key, value: Vec<u8>) -> Result<(), ListingError> {
         let what = match key.kind() {
             Ok(KeyKind::Metadata(what)) => what,
+            Ok(KeyKind::Slru(slru, _)) if key == Key::slru_list(slru) => {
+                return Ok(self.listed_slru_pages.get_or_insert_default().add_list(slru, &value)?);
+            }
             Ok(KeyKind::Slru(slru, page)) => {
                 self.slru_pages.insert((slru, page), value);
                 return Ok(());

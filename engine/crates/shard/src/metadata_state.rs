@@ -1,9 +1,6 @@
 //! The metadata that later records build on: counters, replication origins, logical slots, relation maps, and which SLRU pages exist.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, vec::Vec};
 
 use layers::{Key, Metadata, Slru, ValueKind};
 use metadata::{Change, Counters, CountersError, MetadataError, Origins, Slot, changes_of, slru_part, two_phase_file};
@@ -11,7 +8,7 @@ use pgtypes::{FrameSummary, Lsn};
 use redo::{Database, Event};
 use wal::{Record, rmgr};
 
-use crate::{error::IngestCause, values::Values};
+use crate::{error::IngestCause, slru_pages::SlruHistory, values::Values};
 
 /// WAL between two values of the checkpoint while only the next transaction id changes.
 const CHECKPOINT_EVERY_BYTES: u64 = 64 << 10;
@@ -44,7 +41,7 @@ pub(crate) struct MetadataState {
     origins: Origins,
     slots: BTreeMap<u64, SlotState>,
     maps: BTreeMap<Database, Vec<u8>>,
-    slru_pages: BTreeSet<(Slru, u32)>,
+    pub slrus: SlruHistory,
     /// Position and next transaction id of the checkpoint's last value.
     put_at: Lsn,
     put_full_xid: u64,
@@ -71,7 +68,7 @@ impl MetadataState {
     }
 
     pub fn load_slru(&mut self, slru: Slru, page: u32) {
-        self.slru_pages.insert((slru, page));
+        self.slrus.pages.insert(slru, page..page + 1);
     }
 
     pub fn load(&mut self, what: Metadata, value: &[u8]) -> Result<(), LoadError> {
@@ -112,7 +109,7 @@ impl MetadataState {
                 }
                 Change::Counters => counters_change = true,
                 Change::Whole(event) => done = done.and(self.database(&event, values)),
-                change => self.change(&change, values),
+                change => self.change(&change, record.info.end, values),
             }
         }
         let counters = self.counters.as_mut().ok_or(IngestCause::NoCheckpoint)?;
@@ -149,20 +146,17 @@ impl MetadataState {
     }
 
     fn slru_page(&mut self, slru: Slru, page: u32, record: &Record, value: Vec<u8>, values: &mut Values) {
-        self.slru_pages.insert((slru, page));
+        self.slrus.add(record.info.end, slru, page);
         let kind = if zeroes(record, slru) { ValueKind::InitRecord } else { ValueKind::Record };
         values.push(Key::slru(slru, page), kind, value);
     }
 
-    fn change(&mut self, change: &Change<'_>, values: &mut Values) {
+    fn change(&mut self, change: &Change<'_>, lsn: Lsn, values: &mut Values) {
         match *change {
             Change::CutSlru(cut) => {
                 let slru = layers_slru(cut.slru);
-                let gone: Vec<_> =
-                    self.slru_pages.iter().copied().filter(|(of, page)| *of == slru && cut.removes(*page)).collect();
-                for (of, page) in gone {
-                    self.slru_pages.remove(&(of, page));
-                    values.absent(Key::slru(of, page));
+                for page in self.slrus.cut(lsn, slru, |page| cut.removes(page)).into_iter().flatten() {
+                    values.absent(Key::slru(slru, page));
                 }
             }
             Change::RelationMap { database, map } => self.put_map(database, Vec::from(map), values),

@@ -12,6 +12,7 @@ mod progress;
 mod relations;
 mod scratch;
 mod settings_files;
+mod slru_files;
 
 pub use page::{PageError, PageFault};
 pub use pgdata::{PgData, PgDataError};

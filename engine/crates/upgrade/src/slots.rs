@@ -22,8 +22,7 @@ const FILE: &str = "pg_stat/lakebase_upgraded_slots";
 /// A slot cannot come along.
 pub(crate) fn to_create(upgrade: &Upgrade, old: &ExportedCatalogs) -> Result<Advisory, Failure> {
     let mut listing = MetadataListing::default();
-    let is_small = |key: &layers::Key| matches!(key.kind(), Ok(layers::KeyKind::Metadata(_)));
-    for (key, value) in old.metadata.iter().filter(|(key, _)| is_small(key)) {
+    for (key, value) in &old.metadata {
         listing.add(*key, value.clone())?;
     }
     let checkpoint_lsn = listing.counters.as_ref().ok_or("the counters of pg_control are missing")?.checkpoint_lsn;

@@ -19,6 +19,7 @@ pub mod handover;
 pub mod majors;
 pub mod slots;
 pub mod slow_disk;
+pub mod slru;
 pub mod transit;
 
 use core::sync::atomic::{

@@ -23,6 +23,8 @@ pub enum Call {
     RelationRead,
     /// Also the extension of a relation.
     RelationWrite,
+    /// A read of `pg_xact`, `pg_multixact` or `pg_commit_ts`.
+    Slru,
     Other,
 }
 
@@ -187,7 +189,8 @@ impl Backend {
     }
 
     fn takes_cancels(&self, call: Call) -> bool {
-        self.guards(call).1 == 0 && self.cancel_holds.load(Relaxed) == 0
+        // Every read of an SLRU is made under a lock, and PostgreSQL cleans up after its failure (`SimpleLruReadPage`).
+        (call == Call::Slru || self.guards(call).1 == 0) && self.cancel_holds.load(Relaxed) == 0
     }
 
     /// A WAL position at or above every change in a page that PostgreSQL is writing now: each change was logged, under the
@@ -253,7 +256,7 @@ fn without_own_guards(call: Call, (sections, holds): (u32, u32)) -> (u32, u32) {
         Call::RelationRead if sections >= 1 && holds >= 2 => (sections - 1, holds - 2),
         Call::RelationRead if sections == 0 => (0, holds.saturating_sub(1)),
         Call::RelationWrite => (sections, holds.saturating_sub(1)),
-        Call::RelationRead | Call::Other => (sections, holds),
+        Call::RelationRead | Call::Slru | Call::Other => (sections, holds),
     }
 }
 

@@ -24,6 +24,8 @@ pub enum Entry {
     Wal(WalFile),
     /// A relation file that the block map tracks.
     Relation(FileRef),
+    /// A file of an SLRU that the block map tracks.
+    Slru(FileRef),
 }
 
 /// An open WAL segment.
@@ -47,6 +49,7 @@ const TAG_WAL: u64 = 4;
 const TAG_WAL_SYNCHRONOUS: u64 = 5;
 const TAG_RELATION: u64 = 6;
 const TAG_TEMPORARY: u64 = 7;
+const TAG_SLRU: u64 = 8;
 
 // 768 KiB of zero pages. A process touches only the pages of descriptors that it uses.
 static STATE: [AtomicU64; CAPACITY] = [const { AtomicU64::new(0) }; CAPACITY];
@@ -68,6 +71,7 @@ pub fn get(fd: i32) -> Entry {
     let wal = |synchronous| {
         Entry::Wal(WalFile { timeline: DETAIL[slot].load(Relaxed), start_lsn: state & !TAG_BITS, synchronous })
     };
+    let file = || FileRef { slot: (state >> TAG_BITS.count_ones()) as u32, incarnation: DETAIL[slot].load(Relaxed) };
     match state & TAG_BITS {
         TAG_LOCAL => Entry::Local,
         TAG_TEMPORARY => Entry::Temporary,
@@ -75,21 +79,24 @@ pub fn get(fd: i32) -> Entry {
         TAG_OWN => Entry::Own,
         TAG_WAL => wal(false),
         TAG_WAL_SYNCHRONOUS => wal(true),
-        TAG_RELATION => Entry::Relation(FileRef {
-            slot: (state >> TAG_BITS.count_ones()) as u32,
-            incarnation: DETAIL[slot].load(Relaxed),
-        }),
+        TAG_RELATION => Entry::Relation(file()),
+        TAG_SLRU => Entry::Slru(file()),
         _ => Entry::Unknown,
     }
 }
 
-/// The relation file behind `fd`. Every read asks for it.
+/// The tracked file behind `fd`. Every read asks for it.
 #[inline]
 pub fn relation(fd: i32) -> Option<FileRef> {
     match get(fd) {
-        Entry::Relation(file) => Some(file),
+        Entry::Relation(file) | Entry::Slru(file) => Some(file),
         _ => None,
     }
+}
+
+#[inline]
+pub fn is_slru(fd: i32) -> bool {
+    matches!(get(fd), Entry::Slru(_))
 }
 
 /// Records the kind of file behind `fd`.
@@ -101,9 +108,10 @@ pub fn set(fd: i32, entry: Entry) {
         Entry::Temporary => TAG_TEMPORARY,
         Entry::Outbound => TAG_OUTBOUND,
         Entry::Own => TAG_OWN,
-        Entry::Relation(file) => {
+        Entry::Relation(file) | Entry::Slru(file) => {
+            let tag = if matches!(entry, Entry::Slru(_)) { TAG_SLRU } else { TAG_RELATION };
             DETAIL[slot].store(file.incarnation, Relaxed);
-            u64::from(file.slot) << TAG_BITS.count_ones() | TAG_RELATION
+            u64::from(file.slot) << TAG_BITS.count_ones() | tag
         }
         Entry::Wal(file) => {
             DETAIL[slot].store(file.timeline, Relaxed);
@@ -123,6 +131,7 @@ mod tests {
         let relation = Entry::Relation(FileRef { slot: (1 << 22) - 1, incarnation: u32::MAX });
         for entry in [
             relation,
+            Entry::Slru(FileRef { slot: 5, incarnation: 3 }),
             wal(false),
             wal(true),
             Entry::Local,

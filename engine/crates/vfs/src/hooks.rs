@@ -55,7 +55,7 @@ pub unsafe fn opened(fd: c_int, path: *const c_char, flags: c_int) -> c_int {
         PathKind::Relation(key) => match &server.relations {
             None => Entry::Local,
             Some(relations) => match relations.opened(server, &key, fd, flags) {
-                Ok(file) => file.map_or(Entry::Local, Entry::Relation),
+                Ok(entry) => entry,
                 Err(errno) => {
                     // SAFETY: as above.
                     unsafe { real::close(fd) };
@@ -457,9 +457,10 @@ unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
         return temporary::emptying(unsafe { CStr::from_ptr(path) }, call);
     };
     // Empty the file before unlinking it, as `DROP TABLE` does (`mdunlinkfork`, md.c) but `DROP DATABASE` does not (`rmtree`,
-    // rmtree.c): freeing 1 GiB takes long, and no process can open a relation file while one is unlinked.
+    // rmtree.c): freeing 1 GiB takes long, and no process can open a relation file while one is unlinked. A file of an SLRU is small, and a
+    // process that is reading it could see a hole while it is emptied.
     // SAFETY: the caller's C string.
-    if server::file_bytes(unsafe { CStr::from_ptr(path) }) > 0 {
+    if vfs_abi::slru::directory(&key).is_none() && server::file_bytes(unsafe { CStr::from_ptr(path) }) > 0 {
         // SAFETY: the caller's C string.
         relations.truncate_path(server, &key, 0, || unsafe { real::truncate(path, 0) });
     }
@@ -537,7 +538,7 @@ fn flushed(fd: c_int) -> Option<c_int> {
     match fd_table::get(fd) {
         Entry::Wal(file) => wal::flush(server, file),
         // Skip the flush: the local disk is a cache, and all that must survive a crash is in the WAL.
-        Entry::Local | Entry::Temporary | Entry::Relation(_) => {}
+        Entry::Local | Entry::Temporary | Entry::Relation(_) | Entry::Slru(_) => {}
         Entry::Unknown | Entry::Outbound | Entry::Own => return flushed_unknown(server, fd),
     }
     Some(0)
@@ -575,7 +576,10 @@ unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn sync_file_range(fd: c_int, offset: off_t, count: off_t, flags: c_uint) -> c_int {
     if server::get().is_some()
-        && matches!(fd_table::get(fd), Entry::Local | Entry::Temporary | Entry::Relation(_) | Entry::Wal(_))
+        && matches!(
+            fd_table::get(fd),
+            Entry::Local | Entry::Temporary | Entry::Relation(_) | Entry::Slru(_) | Entry::Wal(_)
+        )
     {
         return 0;
     }

@@ -12,7 +12,7 @@
 //!
 //! Where to read next: `hooks.rs` (the calls), `wal.rs` and `wal_lock.rs` (publish and wait), `bulk_writer.rs` (backpressure),
 //! `own_commit.rs`, `lease.rs` and `timely.rs` (send),
-//! `relation.rs` (blocks), `streams.rs`, `detours.rs` and `guard.rs` (other ways to a relation file),
+//! `relation.rs` and `slru.rs` (blocks), `streams.rs`, `detours.rs` and `guard.rs` (other ways to a relation file),
 //! `handover.rs` (clients' connections), `backend.rs`, `running_transactions.rs`, `shared_buffers.rs` and `activity.rs`
 //! (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `pooled.rs` (the settings of the pooler's clients),
 //! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `sequences.rs` (a clean stop),
@@ -56,6 +56,7 @@ mod shared_buffers;
 mod skipped_replay;
 mod slots;
 mod slow_disk;
+mod slru;
 #[cfg(not(test))]
 mod streams;
 mod temporary;

@@ -1,6 +1,6 @@
 //! Classifies the paths that PostgreSQL opens: WAL segment, relation file, or other. Pure; knows nothing about descriptors.
 
-use vfs_abi::blocks::FileKey;
+use vfs_abi::{blocks::FileKey, slru};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathKind {
@@ -8,7 +8,7 @@ pub enum PathKind {
     Outside,
     /// In PGDATA, but neither a WAL segment nor a tracked relation file.
     Inside,
-    /// A file of a relation that the block map tracks.
+    /// A file of a relation or an SLRU that the block map tracks.
     Relation(FileKey),
     /// A WAL segment; `high` and `low` are the two parts of its number as in its name.
     WalSegment {
@@ -47,7 +47,7 @@ pub fn classify(path: &[u8], pgdata: &[u8]) -> PathKind {
     if let Some((timeline, high, low)) = rest.strip_prefix(b"pg_wal/").and_then(segment_name) {
         return PathKind::WalSegment { timeline, high, low };
     }
-    relation_file(rest).map_or(PathKind::Inside, PathKind::Relation)
+    relation_file(rest).or_else(|| slru_file(rest)).map_or(PathKind::Inside, PathKind::Relation)
 }
 
 /// `pg_default` and `pg_global` (`DEFAULTTABLESPACE_OID`, `GLOBALTABLESPACE_OID`, pg_tablespace.dat).
@@ -75,6 +75,15 @@ fn relation_file(path: &[u8]) -> Option<FileKey> {
         None => (name, 0),
     };
     Some(FileKey { tablespace, database, relation: decimal(relation)?, fork, segment })
+}
+
+/// Parses the path of a file of a logged SLRU (`SlruFileName`, slru.c).
+fn slru_file(path: &[u8]) -> Option<FileKey> {
+    (0..).zip(slru::DIRECTORIES).find_map(|(number, directory)| {
+        let name = path.strip_prefix(directory.as_bytes())?.strip_prefix(b"/")?;
+        let is_name = name.len() == 4 || matches!(name.len(), 5 | 6) && name[0] != b'0';
+        Some(slru::key(number, hexadecimal(name).filter(|_| is_name)?))
+    })
 }
 
 /// `ForkNumber` (relpath.h) of a tracked fork.
@@ -162,6 +171,11 @@ mod tests {
             ("base/5/1259_vm.1", relation(5, 1259, 2, 1)),
             ("base/5/1259_init", relation(5, 1259, 3, 0)),
             ("global/1262", PathKind::Relation(FileKey { tablespace: 1664, ..key(0, 1262, 0, 0) })),
+            ("pg_xact/0FFF", PathKind::Relation(slru::key(0, 0xFFF))),
+            ("./pg_multixact/members/14078", PathKind::Relation(slru::key(2, 0x14078))),
+            ("pg_xact/00FFF", PathKind::Inside),
+            ("pg_xact", PathKind::Inside),
+            ("pg_subtrans/0000", PathKind::Inside),
             ("base/5/1259_fsm", PathKind::Inside),
             ("base/5/t3_16390", PathKind::Inside),
             ("base/5/t3_16390_vm", PathKind::Inside),

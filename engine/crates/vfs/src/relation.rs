@@ -7,12 +7,13 @@
 use crate::{
     backend::{Backend, Call},
     bulk_writer,
+    fd_table::{self, Entry},
     futex::{self, KeepErrno, Wait, set_errno},
     init_forks,
     page::{self, BytesAt},
     report,
     server::{Server, ring},
-    skipped_replay, slow_disk,
+    skipped_replay, slow_disk, slru,
     wal::AGENT_CHECK_MS,
 };
 use core::{cell::Cell, ffi::c_int, ptr::NonNull, sync::atomic::AtomicU32, sync::atomic::Ordering::SeqCst};
@@ -67,16 +68,16 @@ pub struct Relations {
 
 /// A range of blocks of one file, half-open.
 #[derive(Clone, Copy)]
-struct Range {
-    file: FileRef,
-    first: u32,
-    end: u32,
+pub(crate) struct Range {
+    pub file: FileRef,
+    pub first: u32,
+    pub end: u32,
 }
 
 impl Range {
     /// The blocks that `count` bytes at `offset` touch; `None` if the map tracks none of them.
     #[inline]
-    fn of(file: FileRef, offset: off_t, count: u64) -> Option<Range> {
+    pub fn of(file: FileRef, offset: off_t, count: u64) -> Option<Range> {
         let offset = u64::try_from(offset).ok()?;
         let end = offset.saturating_add(count).div_ceil(BLOCK_BYTES).min(u64::from(FILE_BLOCKS_MAX)) as u32;
         let first = (offset / BLOCK_BYTES).min(u64::from(FILE_BLOCKS_MAX)) as u32;
@@ -85,7 +86,7 @@ impl Range {
 }
 
 /// Where the pages are that a process has waited for.
-enum Brought {
+pub(crate) enum Brought {
     /// In the file, with this stamp.
     Local(u64),
     /// In the reader's buffer.
@@ -111,11 +112,11 @@ impl Signals for Futexes<'_> {
 }
 
 impl Relations {
-    /// The map's reference to a file that PostgreSQL has just opened; `None` if the file was unlinked since.
+    /// The table entry of a file that PostgreSQL has just opened. The map does not track a file that was unlinked since.
     ///
     /// # Errors
-    /// `ENFILE`: the map has no room.
-    pub fn opened(&self, server: &Server, key: &FileKey, fd: c_int, flags: c_int) -> Result<Option<FileRef>, c_int> {
+    /// `ENFILE`: the map has no room. `ENOENT`: the file of an SLRU was unlinked since.
+    pub fn opened(&self, server: &Server, key: &FileKey, fd: c_int, flags: c_int) -> Result<Entry, c_int> {
         let _keep = KeepErrno::new();
         server.refuse_asynchronous_reads();
         let _deferred = self.backend.defer_signals();
@@ -124,6 +125,9 @@ impl Relations {
             report::line(format_args!("cannot open a relation file: {full}"));
             libc::ENFILE
         })?;
+        if vfs_abi::slru::directory(key).is_some() {
+            return file.map(Entry::Slru).ok_or(libc::ENOENT);
+        }
         if created && key.segment == 0 && !self.backend.is_startup() {
             match key.fork {
                 MAIN_FORK => CREATED.set(file.map(|file| (file, self.backend.own_wal().0))),
@@ -131,7 +135,7 @@ impl Relations {
                 _ => {}
             }
         }
-        Ok(file)
+        Ok(file.map_or(Entry::Local, Entry::Relation))
     }
 
     /// Reads `count` bytes at `offset` through `call`, once all their blocks are local. Returns all bytes up to the end of the
@@ -149,6 +153,9 @@ impl Relations {
         mut call: impl FnMut() -> ssize_t,
     ) -> ssize_t {
         let Some(range) = Range::of(file, offset, count) else { return call() };
+        if fd_table::is_slru(fd) {
+            return slru::read(server, self, fd, range, call);
+        }
         bulk_writer::pause(server, Call::RelationRead);
         if page.is_some() && server.area.slow_disk.relief() == Relief::DropWrites {
             slow_disk::divert(server, self, fd, file, range.first);
@@ -190,7 +197,7 @@ impl Relations {
     /// `EIO`: a block cannot be fetched, or the process was asked to terminate while it waited. `ECANCELED`: the statement was
     /// cancelled, or conflicts with a promotion. Fails only where PostgreSQL can handle the error.
     #[cold]
-    fn bring(
+    pub(crate) fn bring(
         &self,
         server: &Server,
         range: Range,
@@ -201,7 +208,9 @@ impl Relations {
         let Range { file, first, end } = range;
         let signals = Futexes(server);
         self.publish_replayed();
-        self.publish_ended();
+        if call != Call::Slru {
+            self.publish_ended();
+        }
         self.map.note_wait();
         let mut cancelled_at = None;
         let mut memory = self.transit.zip(page).filter(|_| server.area.slow_disk.relief() >= Relief::FetchIntoMemory);
@@ -388,6 +397,9 @@ impl Relations {
         bytes_at: Option<BytesAt<'_>>,
         call: impl Fn() -> ssize_t,
     ) -> ssize_t {
+        if fd_table::is_slru(fd) {
+            return slru::write((server, self, file), fd, (offset, count), bytes_at, call);
+        }
         let Some(range) = Range::of(file, offset, count) else { return call() };
         if skipped_replay::extends_by_hole() {
             return if self.extend(server, fd, offset + count as off_t) == 0 { count as ssize_t } else { -1 };
@@ -506,7 +518,7 @@ impl Relations {
     /// evict blocks that were written before it. An older position would do, too, for an absent block: its changes were replayed
     /// and written here before it was evicted, and its horizon covers them.
     #[inline]
-    fn publish_replayed(&self) {
+    pub(crate) fn publish_replayed(&self) {
         if let Some(replayed) = self.backend.replayed() {
             self.map.set_commit_lsn(replayed);
         }
@@ -612,7 +624,7 @@ impl Relations {
 
     /// For the test mode that evicts every block after each access.
     #[inline]
-    fn evict_if_always(&self, server: &Server, fd: c_int, range: Range) {
+    pub(crate) fn evict_if_always(&self, server: &Server, fd: c_int, range: Range) {
         if self.map.evict_mode() == EVICT_ALWAYS {
             self.evict(server, fd, range);
         }
@@ -646,7 +658,7 @@ pub fn has_no_room(written: &ssize_t) -> bool {
 /// Result to return for a write of whole blocks that wrote `written` bytes: only its whole blocks, or an error for a full disk.
 /// PostgreSQL goes on where a write ended (`mdwritev`, md.c). If that was within an absent block, the page would be fetched first
 /// and overwrite the written half. Callers that copy files by `write` give up after any short one (`copy_file`, copydir.c).
-fn in_blocks(written: ssize_t) -> ssize_t {
+pub(crate) fn in_blocks(written: ssize_t) -> ssize_t {
     match written {
         ..=0 => written,
         1..BLOCK => {

@@ -19,7 +19,7 @@ pub use hello::{PAGE_PROTOCOL_MAGIC, PAGE_PROTOCOL_VERSION, PageHello, PageWelco
 pub use message::{
     ADVISORY_BYTES_MAX, ADVISORY_NAME_BYTES_MAX, AdvisoryTaken, FindLsn, GetMetadata, GetPages, GetSizes, LeaseGranted,
     LsnFound, MetadataPart, MetadataPiece, NEWEST, PAGE_BYTES, PAGES_MAX, PageMessage, PageProgress, Pages,
-    PutAdvisory, SIZES_MAX, Sizes, StripeLength, TakeLease,
+    PutAdvisory, SIZES_MAX, Sizes, StripeLength, TakeLease, slru_of, slru_relation,
 };
 pub use metadata_parts::{MetadataJoin, MetadataJoinError, metadata_parts};
 pub use scratch::{SCRATCH_PAGES_MAX, SCRATCH_REMOVALS_MAX, Scratch, ScratchAction};

@@ -20,8 +20,11 @@ const OPEN_MAX: usize = 512;
 /// `GLOBALTABLESPACE_OID`, the tablespace of shared relations (pg_tablespace.dat).
 pub(super) const GLOBAL_TABLESPACE: u32 = 1664;
 
-/// Path of a relation file relative to PGDATA (`GetRelationPath`, relpath.c).
+/// Path of a relation file relative to PGDATA (`GetRelationPath`, relpath.c), or of a file of an SLRU.
 pub fn relation_path(key: &FileKey) -> PathBuf {
+    if let Some(directory) = vfs_abi::slru::directory(key) {
+        return format!("{directory}/{:04X}", key.segment).into();
+    }
     let mut path = match key.tablespace {
         GLOBAL_TABLESPACE => format!("global/{}", key.relation),
         _ => format!("base/{}/{}", key.database, key.relation),
@@ -158,6 +161,7 @@ mod tests {
             (key(1663, 5, 0, 7), "base/5/16384.7"),
             (key(1663, 5, 2, 1), "base/5/16384_vm.1"),
             (key(1664, 0, 0, 0), "global/16384"),
+            (vfs_abi::slru::key(2, 0x14078), "pg_multixact/members/14078"),
         ] {
             assert_eq!(Path::new(expected), relation_path(&key));
         }

@@ -12,6 +12,7 @@ use layers::ShardId;
 use pageclient::{BlockRead, Cause, PageError, ShardAddress};
 use pgtypes::{Instant, Lsn};
 use vfs_abi::blocks::{BLOCK_BYTES, FILE_BLOCKS_MAX, FileKey, FileRef, FillRequest, Purpose};
+use vfs_abi::slru;
 use wal::{Fork, RelFileLocator};
 use wire::page::{NEWEST, PAGES_MAX, PageErrorCode};
 
@@ -47,7 +48,7 @@ pub(super) struct Fill {
 
 /// Number of a block in its relation, over all segment files.
 fn block_in_relation(key: &FileKey, block: u32) -> u32 {
-    key.segment * FILE_BLOCKS_MAX + block
+    key.segment * if slru::directory(key).is_some() { slru::FILE_PAGES } else { FILE_BLOCKS_MAX } + block
 }
 
 impl Group {
@@ -101,7 +102,10 @@ impl Cache {
     }
 
     fn shard_of(&self, key: &FileKey, block: u32) -> ShardId {
-        self.client.shard_of(key.relation, block_in_relation(key, block))
+        match slru::directory(key) {
+            Some(_) => self.client.shard_of_metadata(),
+            None => self.client.shard_of(key.relation, block_in_relation(key, block)),
+        }
     }
 }
 

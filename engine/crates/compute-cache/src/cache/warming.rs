@@ -70,6 +70,7 @@ pub(super) async fn warm(cache: Rc<Cache>) {
 /// begins (`BTREE_METAPAGE`, nbtree.h).
 fn wanted(files: impl Iterator<Item = (FileRef, FileKey, u32)>, blocks_max: u64) -> Vec<(FileRef, Range<u32>)> {
     let mut files: Vec<_> = files
+        .filter(|(_, key, _)| vfs_abi::slru::directory(key).is_none())
         .filter(|(_, key, blocks)| *blocks > 0 && key.segment == 0 && !TEMPLATES.contains(&key.database))
         .map(|(file, key, blocks)| (file, key.relation < FIRST_NORMAL, key.fork, blocks.min(CATALOG_BLOCKS)))
         .collect();

@@ -20,6 +20,7 @@ mod pauses;
 mod replay;
 mod resharding;
 mod shard_of_pages;
+mod slrus;
 mod terms;
 mod times;
 mod volume;

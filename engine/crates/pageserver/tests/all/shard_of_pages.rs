@@ -117,8 +117,11 @@ fn metadata_may_exceed_the_outbox_limit() {
     assert_eq!(PAGES as usize, values.iter().filter(|(key, page)| is_page(key) && page.len() == 8192).count());
 
     reader.send(&PageMessage::GetMetadata(GetMetadata { id: 2, at: end, slrus: false }));
+    let is_list = |key: Key| layers::Slru::ALL.map(Key::slru_list).contains(&key);
     reader.next(|message| match message {
-        PageMessage::MetadataPart(part) => assert!(part.last && part.pieces.iter().all(|piece| !is_page(&piece.key))),
+        PageMessage::MetadataPart(part) => {
+            assert!(part.last && part.pieces.iter().all(|piece| !is_page(&piece.key) || is_list(piece.key)));
+        }
         other => panic!("{other:?}"),
     });
 }

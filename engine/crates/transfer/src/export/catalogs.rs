@@ -15,12 +15,14 @@ use layers::{Key, KeyKind, Metadata};
 use pageclient::PageClient;
 use pgformat::{ControlFile, heap_rows, mapped_files};
 use pgtypes::{Lsn, PgMajor};
+use shard::SlruPages;
 use wal::Fork;
 
-use super::{DEADLINE, Export, ExportError, directory, fetch_files, plan_at, run_with};
+use super::{DEADLINE, Export, ExportError, directory, fetch_files, fetch_slrus, plan_at, run_with, slru_pages_of};
 use crate::{
     progress::Progress,
     relations::{BLOCK_BYTES, ForkFiles},
+    slru_files::{SlruDigests, slru_digests},
 };
 
 /// Lower OIDs and file numbers are those of `initdb` (`FirstNormalObjectId`).
@@ -45,8 +47,11 @@ pub struct ExportedCatalogs {
     pub directory: PathBuf,
     pub at: Lsn,
     pub control: ControlFile,
-    /// All values of metadata and all SLRU pages, sorted by their keys.
+    /// All values of metadata, sorted by their keys.
     pub metadata: Vec<(Key, Vec<u8>)>,
+    pub slru_pages: SlruPages,
+    /// The SLRU files as they were exported: `pg_upgrade` starts a server on them.
+    pub slru_digests: SlruDigests,
     pub forks: Vec<ForkFiles>,
     /// The number of pages that were fetched.
     pub pages: u64,
@@ -69,9 +74,14 @@ async fn write(
     at: Lsn,
     progress: &dyn Progress,
 ) -> Result<ExportedCatalogs, ExportError> {
-    let metadata = client.metadata(at, driver::now().after(DEADLINE)).await?.values;
+    let mut metadata = client.metadata_with_slru_lists(at, driver::now().after(DEADLINE)).await?.values;
     let (plan, lengths) = plan_at(export, client, at, metadata.clone()).await?;
     directory::write_all_but_pages(&export.to, &plan)?;
+    fetch_slrus(export, client, (&plan, at), progress).await?;
+    let slru_pages = slru_pages_of(&metadata)?;
+    metadata.retain(|(key, _)| !matches!(key.kind(), Ok(KeyKind::Slru(..))));
+    let root = export.to.clone();
+    let slru_digests = driver::unblock(move || slru_digests(&root)).await?;
     let is_among =
         |files: &Files, file: &RelationFile| files.contains(&(file.relation.database, file.relation.relation));
 
@@ -92,7 +102,7 @@ async fn write(
     directory::write_file(&export.to, &plan.contents.control_file())?;
     let forks = lengths.forks.iter().map(|it| ForkFiles { relation: it.relation, fork: it.fork, blocks: it.blocks });
     let (directory, control) = (export.to.clone(), plan.contents.control);
-    Ok(ExportedCatalogs { directory, at, control, metadata, forks: forks.collect(), pages })
+    Ok(ExportedCatalogs { directory, at, control, metadata, slru_pages, slru_digests, forks: forks.collect(), pages })
 }
 
 /// The files of the wanted catalogs among those that the relation maps have.

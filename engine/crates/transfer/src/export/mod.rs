@@ -11,6 +11,7 @@ mod fetch;
 mod moment;
 mod next_xid;
 mod settings;
+mod slrus;
 
 use std::{
     io,
@@ -25,6 +26,7 @@ use layers::Key;
 use metadata::CountersError;
 use pageclient::{ClientConfig, ForkLengths, PageClient, PageError as ServiceError, ShardMapError};
 use pgtypes::{FrameSummary, Lsn, PgTimeline};
+use shard::SlruPages;
 use wire::page::PageProgress;
 
 pub use self::{
@@ -36,6 +38,7 @@ use self::{
     fetch::{RelationFile, fetch},
     next_xid::last_full_xid,
     settings::keep_settings,
+    slrus::fetch_slrus,
 };
 use crate::{
     page::{PageError, PageRules},
@@ -137,6 +140,9 @@ pub enum ExportError {
     /// The metadata and lengths do not make a valid data directory.
     #[error(transparent)]
     Plan(#[from] PlanError),
+    /// An exported file cannot be read again.
+    #[error(transparent)]
+    Exported(#[from] crate::pgdata::PgDataError),
     /// The counters from the page servers are damaged.
     #[error("page servers: {0}")]
     Counters(#[from] CountersError),
@@ -287,10 +293,11 @@ async fn write(
     at: Lsn,
     progress: &dyn Progress,
 ) -> Result<Exported, ExportError> {
-    let metadata = client.metadata(at, driver::now().after(DEADLINE)).await?.values;
+    let metadata = client.metadata_with_slru_lists(at, driver::now().after(DEADLINE)).await?.values;
     let (mut plan, lengths) = plan_at(export, client, at, metadata).await?;
     keep_settings(&mut plan.contents.files, &plan.contents.control.settings);
     directory::write_all_but_pages(&export.to, &plan)?;
+    fetch_slrus(export, client, (&plan, at), progress).await?;
     let pages = fetch_files(export, client, (&plan, &lengths), |_| true, progress).await?;
     directory::copy_init_forks(&export.to, &plan)?;
     // `pg_control` declares the directory complete, so everything else must be durable before it is written.
@@ -345,7 +352,7 @@ async fn plan_at(
             record_end: next_segment(at, export.segment_bytes),
             record_start: Lsn::INVALID,
             timeline: export.timeline,
-            max_full_xid: last_full_xid(&metadata)?,
+            max_full_xid: last_full_xid(&metadata, &slru_pages_of(&metadata)?)?,
             commit_timestamp: 0,
         },
         metadata,
@@ -359,6 +366,10 @@ async fn plan_at(
         Some(what) => Err(ExportError::Tablespace(what.clone())),
         None => Ok((plan, sizes)),
     }
+}
+
+fn slru_pages_of(metadata: &[(Key, Vec<u8>)]) -> Result<SlruPages, PlanError> {
+    SlruPages::of_values(metadata).map_err(|error| PlanError::Metadata(error.into()))
 }
 
 /// Start of the segment after the one with `at`. If a segment begins at `at`, returns `at`, except for the first segment.

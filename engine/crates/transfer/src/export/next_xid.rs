@@ -1,18 +1,19 @@
 //! Chooses the next transaction id for an exported PGDATA. The rule is that of [`last_xids`].
 
-use layers::{Key, Metadata};
+use layers::{Key, KeyKind, Metadata};
 use metadata::{Counters, CountersError};
-use shard::last_xids;
+use shard::{SlruPages, last_xids};
 
 /// The last full transaction id that has a place in `pg_xact`. Returns 0 if there are no counters, which the plan refuses later.
 ///
 /// # Errors
 /// The counters are damaged.
-pub(super) fn last_full_xid(metadata: &[(Key, Vec<u8>)]) -> Result<u64, CountersError> {
+pub(super) fn last_full_xid(metadata: &[(Key, Vec<u8>)], slrus: &SlruPages) -> Result<u64, CountersError> {
     let value_of = |key| metadata.binary_search_by_key(&key, |(key, _)| *key).ok().map(|at| &metadata[at].1);
     let Some(counters) = value_of(Key::metadata(Metadata::Checkpoint)) else { return Ok(0) };
     let (known, pages) = last_xids(&Counters::from_bytes(counters)?);
-    Ok(pages.take_while(|(page, _)| value_of(*page).is_some()).last().map_or(known, |(_, last)| last))
+    let exists = |key: Key| matches!(key.kind(), Ok(KeyKind::Slru(slru, page)) if slrus.contains(slru, page));
+    Ok(pages.take_while(|(key, _)| exists(*key)).last().map_or(known, |(_, last)| last))
 }
 
 #[cfg(test)]
@@ -51,8 +52,10 @@ mod tests {
             (epoch - 5, &[0, last_page], epoch + PER_PAGE - 1),
             (epoch + 5, &[0, last_page], epoch + PER_PAGE - 1),
         ] {
-            assert_eq!(Ok(expected), last_full_xid(&metadata_at(next, pages)), "{next} {pages:?}");
+            let metadata = metadata_at(next, pages);
+            let slrus = SlruPages::of_values(&metadata).unwrap();
+            assert_eq!(Ok(expected), last_full_xid(&metadata, &slrus), "{next} {pages:?}");
         }
-        assert_eq!(Ok(0), last_full_xid(&[]));
+        assert_eq!(Ok(0), last_full_xid(&[], &SlruPages::default()));
     }
 }

@@ -18,7 +18,7 @@ use shard::{ListRecords, StripeSize};
 
 use super::{
     ImportError, LayerFileError,
-    metadata_values::{slru_pages, small_values},
+    metadata_values::small_values,
     relation_reader::{RelationReader, RelationSource},
     stripe::stripes_of,
 };
@@ -27,6 +27,7 @@ use crate::{
     page::{PageError, PageRules},
     pgdata::{PgData, PgDataError},
     relations::{BLOCK_BYTES, ForkFiles, RELATION_SEGMENT_BLOCKS, relation_forks},
+    slru_files::{digest_of, for_each_slru_file},
 };
 
 /// The differences between the exported state and the new PGDATA. Pages stay in their files until a layer is written.
@@ -53,15 +54,18 @@ impl<'a> Changes<'a> {
         let mut values: BTreeMap<Key, Change> = old_keys.map(|key| (key, Change::Absent)).collect();
         values.extend(small_values(new, None)?.into_iter().map(|(key, value)| (key, Change::Value(value))));
         // The status of all earlier transactions is copied unchanged, and may be large.
-        slru_pages(new, |key, page| {
-            let known = old.metadata.binary_search_by_key(&key, |(key, _)| *key).map(|at| &old.metadata[at].1[..]);
-            if known == Ok(page) {
-                values.remove(&key)
-            } else {
-                values.insert(key, Change::Value(page.to_vec()))
-            };
+        let mut gone_pages = old.slru_pages.clone();
+        for_each_slru_file(&new.directory, |slru, first, pages| {
+            let is_same = old.slru_digests.get(&(slru, first)) == Some(&digest_of(pages));
+            for (page, number) in pages.iter().zip(first..) {
+                gone_pages.remove(slru, number..number + 1);
+                if !is_same || !old.slru_pages.contains(slru, number) {
+                    values.insert(Key::slru(slru, number), Change::Value(page.to_vec()));
+                }
+            }
             Ok::<(), ImportError>(())
         })?;
+        values.extend(gone_pages.keys().map(|key| (key, Change::Absent)));
 
         let (mut inherited, mut written) = (BTreeSet::new(), Vec::new());
         for files in relation_forks(&new.directory)? {

@@ -4,7 +4,7 @@ use std::fs;
 
 use backup::{MAP_BYTES_MAX, compact_free_space, free_space_map_of};
 use layers::{Key, Metadata};
-use metadata::{Counters, Origins, SLRU_PAGE_BYTES, Slru};
+use metadata::{Counters, Origins};
 use pgtypes::Lsn;
 use shard::{ADVISORY_BYTES_MAX, Advisory, FILES_OUTSIDE_WAL};
 use wal::crc32c;
@@ -13,11 +13,10 @@ use crate::{
     pgdata::{PgData, PgDataError, STATISTICS, names, read_if_there},
     relations::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, databases},
     settings_files::{SETTINGS_FILES, Settings},
+    slru_files::for_each_slru_file,
 };
 
 const RELATION_MAP_BYTES: usize = 524;
-/// Pages per SLRU file (`SLRU_PAGES_PER_SEGMENT`).
-const SLRU_FILE_PAGES: usize = 32;
 
 /// All metadata values except SLRU pages, in the order of their keys. `settings` rewrites the settings files.
 ///
@@ -142,36 +141,7 @@ pub(crate) fn slru_pages<E: From<PgDataError>>(
     pgdata: &PgData,
     mut put: impl FnMut(Key, &[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    for slru in Slru::ALL {
-        let directory = pgdata.directory.join(slru.directory());
-        let mut files = Vec::new();
-        for name in names(&directory)? {
-            // Skip subdirectories and foreign files, as PostgreSQL does.
-            if let Some(first) = slru.first_page(&name) {
-                files.push((first, directory.join(name)));
-            }
-        }
-        files.sort_unstable();
-        for (first, path) in files {
-            let bytes = fs::read(&path).map_err(PgDataError::io(&path))?;
-            let (pages, rest) = bytes.as_chunks::<SLRU_PAGE_BYTES>();
-            if !rest.is_empty() || pages.len() > SLRU_FILE_PAGES {
-                let what = format!("{} bytes: not 1 to {SLRU_FILE_PAGES} pages", bytes.len());
-                return Err(PgDataError::Unexpected { path, what }.into());
-            }
-            for (page, number) in pages.iter().zip(first..) {
-                put(Key::slru(key_slru(slru), number), page)?;
-            }
-        }
-    }
-    Ok(())
-}
-
-fn key_slru(slru: Slru) -> layers::Slru {
-    match slru {
-        Slru::TransactionStatus => layers::Slru::TransactionStatus,
-        Slru::MultixactOffsets => layers::Slru::MultixactOffsets,
-        Slru::MultixactMembers => layers::Slru::MultixactMembers,
-        Slru::CommitTimestamps => layers::Slru::CommitTimestamps,
-    }
+    for_each_slru_file(&pgdata.directory, |slru, first, pages| {
+        pages.iter().zip(first..).try_for_each(|(page, number)| put(Key::slru(slru, number), page))
+    })
 }

@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use layers::{KEY_BYTES, Key};
+use layers::{KEY_BYTES, Key, Slru};
 use pgtypes::Lsn;
 use wal::{Fork, RelFileLocator, crc32c};
 
@@ -63,6 +63,16 @@ pub struct GetPages {
     pub request_lsn: Lsn,
     /// The blocks did not change between this position and `request_lsn`. At most `request_lsn`.
     pub not_modified_since: Lsn,
+}
+
+/// The relation that stands for an SLRU in a [`GetPages`], which goes to the shard of hash 0. PostgreSQL has no tablespace 0.
+pub const fn slru_relation(slru: Slru) -> RelFileLocator {
+    RelFileLocator { tablespace: 0, database: 0, relation: slru as u32 }
+}
+
+/// The SLRU that a relation stands for, if any.
+pub fn slru_of(relation: RelFileLocator) -> Option<Slru> {
+    Slru::ALL.into_iter().find(|slru| slru_relation(*slru) == relation)
 }
 
 /// The blocks that a [`GetPages`] asked for.
@@ -127,7 +137,7 @@ pub struct GetMetadata {
     pub id: u64,
     /// Position as of which the metadata is wanted, or [`NEWEST`].
     pub at: Lsn,
-    /// Include the pages of SLRUs, which may be gigabytes.
+    /// Include the pages of SLRUs, which may be gigabytes, instead of their lists ([`Key::slru_list`]).
     pub slrus: bool,
 }
 
