@@ -27,8 +27,9 @@ const WINDOW_BYTES: usize = 8 << 20;
 const WINDOW_KEPT_BYTES: usize = 2 << 20;
 
 /// Most ancestors in a history file of the log. PostgreSQL copies the file to the start of the next timeline's, so it would grow
-/// without end.
-const ANCESTORS_MAX: usize = 100;
+/// without end. A longer file loses half of them at once: control files and elections have a file in full only if it does not begin
+/// like the one before.
+const ANCESTORS_MAX: usize = 200;
 
 /// How far the WAL is read after one call of [`Framer::step`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -258,7 +259,8 @@ impl Framer {
         if start_lsn < self.start {
             return Err(wrong(format!("begins at {start_lsn}, before the end of the log at {}", self.start)));
         }
-        let history_file = newest_ancestors(&history_file, ANCESTORS_MAX).to_vec();
+        let kept = if history.entries.len() > ANCESTORS_MAX { ANCESTORS_MAX / 2 } else { ANCESTORS_MAX };
+        let history_file = newest_ancestors(&history_file, kept).to_vec();
         Ok(Some(TimelineEntry { timeline, start_lsn, history_file }))
     }
 }
@@ -575,6 +577,24 @@ mod tests {
         let written = Written { sequence: 3, written_lsn: SEGMENT - 8, final_lsn: SEGMENT - PAGE, timeline: 1 };
         let expected = Step { sendable: Lsn(SEGMENT), record_end: Lsn(SEGMENT), done: true };
         assert_eq!(expected, framer.step(written).expect("nothing to read"));
+    }
+
+    /// Regression: from the hundredth promotion on, each file lost its first line, and so took 4 kB of each control file.
+    #[test]
+    fn history_files_are_bounded_and_mostly_continue_their_parents() {
+        let server = Server::new("ancestors");
+        let framer = server.framer();
+        let (mut parent, mut in_full) = (Vec::new(), 0);
+        for timeline in (2..450).map(PgTimeline) {
+            let file = [parent.as_slice(), format!("{}\t0/100000\tpromoted\n", timeline.0 - 1).as_bytes()].concat();
+            fs::write(server.pgdata.join("pg_wal").join(history_file_name(timeline)), file).expect("written");
+            let entry = framer.timeline_entry(timeline, PgTimeline(timeline.0 - 1)).expect("valid").expect("new");
+            in_full += usize::from(!entry.history_file.starts_with(&parent));
+            parent = entry.history_file;
+            let ancestors = HistoryFile::parse(timeline, &parent).expect("valid").entries.len();
+            assert!(((timeline.0 as usize - 1).min(100)..=200).contains(&ancestors), "{ancestors}");
+        }
+        assert_eq!(3, in_full);
     }
 
     #[test]

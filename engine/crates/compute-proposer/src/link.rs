@@ -14,7 +14,10 @@ use driver::{Closer, Connection, Event, Writer};
 use identity::{Call, NotAllowed, Role, Tls};
 use pgtypes::{LogId, SystemId};
 use transport::Destination;
-use wire::append::{FollowersReport, FrameReader, Hello, Message, Purpose, WireError, decode, encode, encode_to_vec};
+use wire::append::{
+    ErrorCode, FOLLOWERS_VERSION, FollowersReport, FrameReader, Hello, Message, PROTOCOL_VERSION, Purpose, WireError,
+    decode, encode, encode_to_vec,
+};
 
 /// Limit for each of connecting, the TLS handshake, and the wait for the status. The kernel of a frozen safekeeper still accepts
 /// connections, but nothing answers.
@@ -49,6 +52,9 @@ pub enum LinkError {
     /// The safekeeper says why it does not continue.
     #[error("safekeeper refuses the connection: {0}")]
     Refused(String),
+    /// The safekeeper does not know the version of the greeting.
+    #[error("safekeeper refuses the connection: {0}")]
+    WrongVersion(String),
     /// The safekeeper no longer has the requested WAL.
     #[error("{0}")]
     WalRemoved(String),
@@ -102,7 +108,8 @@ impl Link {
     }
 }
 
-/// Talks to the safekeeper until the connection ends. Calls `on_status` once, and then `on_message` for each message.
+/// Talks to the safekeeper until the connection ends. Calls `on_status` once, with the version of the protocol that
+/// both speak, and then `on_message` for each message.
 ///
 /// # Errors
 /// See [`LinkError`]. `Ok` only if this side has closed the connection.
@@ -110,11 +117,27 @@ pub async fn run_connection(
     link: &Rc<Link>,
     address: &str,
     greeting: &Greeting,
-    on_status: impl FnOnce(AcceptorStatus),
+    mut on_status: impl FnMut(AcceptorStatus, u16),
     mut on_message: impl FnMut(Incoming),
 ) -> Result<(), LinkError> {
-    let purpose = Purpose::Propose { hears_of_followers: true };
-    let connection = open(address, greeting, purpose, Call::Propose).await?;
+    match converse(link, address, greeting, PROTOCOL_VERSION, &mut on_status, &mut on_message).await {
+        // During an upgrade, a compute may be newer than a safekeeper.
+        Err(LinkError::WrongVersion(_)) => {
+            converse(link, address, greeting, FOLLOWERS_VERSION, on_status, on_message).await
+        }
+        result => result,
+    }
+}
+
+async fn converse(
+    link: &Rc<Link>,
+    address: &str,
+    greeting: &Greeting,
+    version: u16,
+    on_status: impl FnOnce(AcceptorStatus, u16),
+    mut on_message: impl FnMut(Incoming),
+) -> Result<(), LinkError> {
+    let connection = open(address, greeting, Purpose::Propose { version }, Call::Propose).await?;
     if link.is_closed() {
         return Ok(());
     }
@@ -133,10 +156,13 @@ pub async fn run_connection(
                     if let Some(writer) = writer.take() {
                         driver::spawn(write(link.clone(), writer));
                     }
-                    on_status(status);
+                    on_status(status, version);
                 }
                 (Message::Acceptor(message), None) => on_message(Incoming::Acceptor(message)),
                 (Message::Followers(report), None) => on_message(Incoming::Followers(report)),
+                (Message::Error(error), Some(_)) if error.code == ErrorCode::WrongVersion => {
+                    return Err(LinkError::WrongVersion(error.text));
+                }
                 (Message::Error(error), _) => return Err(LinkError::Refused(error.text)),
                 _ => return Err(LinkError::Unexpected),
             }
@@ -217,4 +243,62 @@ pub fn encode_message(message: &Message<'_>, out: &mut Vec<u8>) -> Result<(), Wi
         out.extend_from_slice(wal);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+
+    use consensus::{Configuration, Member};
+    use pgtypes::{Ballot, DiskId, FrameSummary, Generation, Lsn, MemberId, WriterId};
+    use wire::append::{ErrorFrame, HEADER_BYTES};
+
+    use super::*;
+
+    /// Answers greetings like a safekeeper that knows the versions up to `newest`, until it has accepted one.
+    fn serve(listener: &std::net::TcpListener, newest: u8) {
+        let (member, disk) = (MemberId(1), DiskId([1; 16]));
+        let members = vec![Member { member, disk, address: "sk-0:1".into() }];
+        let status = AcceptorStatus {
+            member,
+            disk,
+            ballot: Ballot::default(),
+            writer: WriterId::default(),
+            configuration: Configuration { generation: Generation(1), members, new_members: None },
+            flush: FrameSummary::default(),
+            commit_lsn: Lsn::INVALID,
+            oldest_lsn: Lsn::INVALID,
+        };
+        loop {
+            let (mut socket, _) = listener.accept().unwrap();
+            let mut hello = [0; HEADER_BYTES + 51];
+            socket.read_exact(&mut hello).unwrap();
+            if hello[HEADER_BYTES + 8] <= newest {
+                let answer = Message::Acceptor(AcceptorMessage::Status(status));
+                return socket.write_all(&encode_to_vec(&answer).unwrap()).unwrap();
+            }
+            let refusal = Message::Error(ErrorFrame { code: ErrorCode::WrongVersion, text: "too new".into() });
+            socket.write_all(&encode_to_vec(&refusal).unwrap()).unwrap();
+        }
+    }
+
+    #[test]
+    fn safekeeper_of_an_earlier_release_is_greeted_again_in_its_version() {
+        for newest in [2, 3] {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let server = std::thread::spawn(move || serve(&listener, newest));
+
+            let agreed = driver::run_core(async move {
+                let greeting = Greeting { log: LogId::default(), system_id: SystemId(1), tls: None };
+                let mut agreed = Vec::new();
+                let ended = run_connection(&Rc::default(), &address, &greeting, |_, it| agreed.push(it), |_| {}).await;
+                assert!(matches!(ended, Err(LinkError::Closed)), "{ended:?}");
+                agreed
+            });
+
+            assert_eq!(vec![u16::from(newest)], agreed.unwrap());
+            server.join().unwrap();
+        }
+    }
 }

@@ -547,7 +547,7 @@ impl Wal {
 /// Connects to a safekeeper and stays connected until one side closes the connection.
 async fn run_link(session: Rc<Session>, member: MemberId, address: String, link: Rc<Link>) {
     let is_current = |state: &State| state.links.get(&member).is_some_and(|current| Rc::ptr_eq(current, &link));
-    let on_status = |status: AcceptorStatus| {
+    let on_status = |status: AcceptorStatus, version: u16| {
         let mut state = session.state.borrow_mut();
         if is_current(&state) {
             tracing::debug!(member = member.0, address, "connected to a safekeeper");
@@ -556,6 +556,9 @@ async fn run_link(session: Rc<Session>, member: MemberId, address: String, link:
                 Err(error) => tracing::warn!(%error, "no random number can be had"),
             }
             state.proposer.handle_connected(member, &status, now());
+            if version > wire::append::FOLLOWERS_VERSION {
+                state.proposer.handle_takes_cut_history(member);
+            }
             session.pump(&mut state);
         }
     };

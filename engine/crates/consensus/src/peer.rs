@@ -83,6 +83,8 @@ pub(crate) struct Peer {
     pub(crate) silent_at: Instant,
     /// The acceptor's status has arrived in this run, so the highest known attempt covers the acceptor's.
     pub(crate) status_heard: bool,
+    /// The acceptor of the present connection can compare histories that have forgotten their oldest ballots.
+    pub(crate) takes_cut_history: bool,
     /// The acceptor belongs to another writer, or to another run of this one: the ballot and writer that it named.
     pub(crate) lost: Option<(Ballot, WriterId)>,
     /// The newest configuration generation that the acceptor is known to have persisted.
@@ -139,6 +141,7 @@ impl Peer {
             calls_first_address: false,
             silent_at: Instant::default(),
             status_heard: false,
+            takes_cut_history: false,
             lost: None,
             generation: Generation::default(),
             vote: None,

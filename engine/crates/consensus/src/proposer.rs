@@ -19,13 +19,14 @@ mod quorum;
 mod refusal;
 
 use alloc::{collections::VecDeque, vec::Vec};
-use core::time::Duration;
+use core::{num::NonZeroUsize, time::Duration};
 
 use pgtypes::{Attempt, Ballot, FrameSummary, Incarnation, Instant, Lsn, MemberId, Term, WriterId};
 
 pub use self::command::{ProposerCommand, Trouble};
 use crate::{
     Bug, Configuration, TermHistory, TimelineHistory,
+    history::ENTRIES_KEPT,
     message::{AcceptorMessage, AcceptorStatus, ProposerMessage, TimelineEntry},
     peer::{Peer, Stage},
 };
@@ -121,6 +122,8 @@ pub struct Proposer {
     continues: bool,
     /// Timelines that began in this run.
     began: Vec<TimelineEntry>,
+    /// How many entries of each history an election keeps at least.
+    entries_kept: NonZeroUsize,
     /// The leases promised to earlier ballots are over: commits above X may be reported.
     held_out: bool,
     /// No earlier writer answers clients any more, so the proposer need not wait for their leases.
@@ -161,6 +164,7 @@ impl Proposer {
             stood_again: false,
             continues: true,
             began: Vec::new(),
+            entries_kept: ENTRIES_KEPT,
             held_out: false,
             predecessors_ended: false,
             commit_lsn: Lsn::INVALID,
@@ -176,6 +180,12 @@ impl Proposer {
             proposer.connect(index);
         }
         proposer
+    }
+
+    /// Keeps another number of entries in the histories. A simulation has too few elections to reach the usual one.
+    #[must_use]
+    pub fn keeping(self, entries_kept: NonZeroUsize) -> Proposer {
+        Proposer { entries_kept, ..self }
     }
 
     /// Records a proof that no process of an earlier writer exists any more. The leases promised to those writers protect no
@@ -285,6 +295,7 @@ impl Proposer {
         peer.retry_at = None;
         peer.retry_delay = Duration::ZERO;
         peer.status_heard = true;
+        peer.takes_cut_history = false;
         peer.lost = None;
         (peer.oldest_lsn, peer.end) = (status.oldest_lsn, status.flush);
         peer.disk_full = false;
@@ -306,6 +317,14 @@ impl Proposer {
                 self.renew_ballot(now);
             }
             None => self.begin_attempt_if_known(now),
+        }
+    }
+
+    /// The acceptor that has just connected can compare histories that have forgotten their oldest ballots. An acceptor of an
+    /// earlier version would refuse such an election for ever.
+    pub fn handle_takes_cut_history(&mut self, member: MemberId) {
+        if let Some(index) = self.index_of(member) {
+            self.peers[index].takes_cut_history = true;
         }
     }
 

@@ -223,7 +223,9 @@ async fn serve(core: Rc<Core>, connection: Connection, hello: Hello, client: Cli
     };
     let _counted = process.metrics.count_connection(purpose);
     match hello.purpose {
-        Purpose::Propose { hears_of_followers } => propose(&log, connection, client, hears_of_followers).await,
+        Purpose::Propose { version } => {
+            propose(&log, connection, client, version >= wire::append::FOLLOWERS_VERSION).await
+        }
         Purpose::Peer | Purpose::Ship => answer_requests(&log, connection, client, hello.purpose).await,
         Purpose::Read { begin_lsn } => stream(&log, connection, client, begin_lsn).await,
         Purpose::Feed { shard, generation, range, stripe_blocks, from } => {

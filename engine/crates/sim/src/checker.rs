@@ -65,6 +65,8 @@ pub struct Checker {
     writers: BTreeMap<Term, WriterId>,
     /// For each fenced term: no safekeeper had received WAL beyond this position when a majority was fenced.
     fences: Vec<(Term, Lsn)>,
+    /// The history of each decided ballot, with the entries that its election had forgotten.
+    histories: BTreeMap<Ballot, TermHistory>,
     /// The highest ballot whose writer has acknowledged a commit to a client.
     acknowledged_by: Ballot,
     pub acknowledged: u64,
@@ -85,6 +87,7 @@ impl Checker {
             ledger_ends: vec![log_start],
             writers: BTreeMap::new(),
             fences: Vec::new(),
+            histories: BTreeMap::new(),
             acknowledged_by: Ballot::default(),
             acknowledged: 0,
             reads: 0,
@@ -100,6 +103,15 @@ impl Checker {
 
     fn ledger(&self, begin: Lsn, end: Lsn) -> &[u8] {
         &self.ledger[begin.bytes_since(self.log_start) as usize..end.bytes_since(self.log_start) as usize]
+    }
+
+    /// Returns an election's history with the ballots that it has forgotten: those before its first entry, when that was elected.
+    pub fn whole_history(&mut self, history: &TermHistory) -> TermHistory {
+        let earlier = history.0.first().and_then(|first| self.histories.get(&first.ballot));
+        let forgotten = earlier.and_then(|earlier| earlier.0.split_last()).map_or(&[][..], |(_, before)| before);
+        let whole = TermHistory([forgotten, &history.0].concat());
+        self.histories.extend(whole.0.last().map(|own| (own.ballot, whole.clone())));
+        whole
     }
 
     /// The bytes `[begin, end)` of the log with this term history, put together from the proposals of its ballots.

@@ -69,6 +69,8 @@ pub struct Counts {
     pub put_back: u64,
     /// How often a writer continued after a repeated election, because the elected log contained the WAL that it had written.
     pub continued: u64,
+    /// Elections whose history had forgotten its oldest ballots.
+    pub cut_histories: u64,
     /// Completed changes of the membership.
     pub memberships: u64,
     /// Failed disk operations.
@@ -94,6 +96,7 @@ impl Counts {
         self.fenced += other.fenced;
         self.put_back += other.put_back;
         self.continued += other.continued;
+        self.cut_histories += other.cut_histories;
         self.memberships += other.memberships;
         self.failed_disks += other.failed_disks;
         self.full_disks += other.full_disks;

@@ -91,7 +91,7 @@ impl World {
         self.writers.push(Writer {
             host,
             grant,
-            proposer: Some(Proposer::new(grant, incarnation, configuration)),
+            proposer: Some(Proposer::new(grant, incarnation, configuration).keeping(std::num::NonZeroUsize::MIN)),
             connections: BTreeMap::new(),
             timer_at: None,
             reign: None,
@@ -143,10 +143,12 @@ impl World {
                 }
                 ProposerCommand::SendWal { member, append } => self.send_wal(index, member, append)?,
                 ProposerCommand::Elected { ballot, start, history, timelines } => {
+                    let history = self.whole_history(&history);
                     self.reign_begins(index, ballot, start, history, timelines.0.last().map(|last| last.timeline))?;
                 }
                 ProposerCommand::ElectedAgain { ballot, start, history, from } => {
                     self.trace.note("elected again: writer, start", (index, start.record_end.0));
+                    let history = self.whole_history(&history);
                     let proposals = &mut self.checker.proposals;
                     proposals.entry(ballot).or_insert_with(|| Proposal { start, ..Proposal::default() });
                     self.checker.elected(index, ballot, start, &history)?;
@@ -184,6 +186,12 @@ impl World {
             self.schedule.at(at, Event::ProposerTimer { writer: index });
         }
         Ok(())
+    }
+
+    fn whole_history(&mut self, history: &TermHistory) -> TermHistory {
+        let whole = self.checker.whole_history(history);
+        self.counts.cut_histories += u64::from(whole != *history);
+        whole
     }
 
     pub(crate) fn proposer_timer(&mut self, index: usize) -> Broken {
@@ -563,6 +571,7 @@ impl World {
             consensus::message::AcceptorMessage::Status(status) if first => {
                 proposer.handle_incarnation(Incarnation(random.id()));
                 proposer.handle_connected(member, &status, now);
+                proposer.handle_takes_cut_history(member);
             }
             other => proposer.handle_message(member, other, now),
         }

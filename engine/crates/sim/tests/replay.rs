@@ -36,6 +36,7 @@ fn seeds_are_clean_and_cover_all_faults() {
     assert!(totals.followed_bytes > 10_000_000, "{totals:?}");
     assert!(totals.fetched_bytes > 100_000, "{totals:?}");
     assert!(totals.fenced > 50, "{totals:?}");
+    assert!(totals.cut_histories > 10, "{totals:?}");
     assert!(totals.memberships > 5, "{totals:?}");
     assert!(totals.failed_disks > 20, "{totals:?}");
     assert!(totals.full_disks > 20, "{totals:?}");

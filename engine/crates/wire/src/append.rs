@@ -12,7 +12,7 @@ mod message;
 
 pub use feed::{BatchAssembler, BatchFrames, FeedBatch, FeedProgress, ITEM_BYTES_MAX};
 pub use frame::{Frame, FrameReader, FrameType, HEADER_BYTES, MAX_APPEND_BYTES, MAX_BODY_BYTES, MessageType};
-pub use hello::{Hello, PROTOCOL_MAGIC, PROTOCOL_VERSION, Purpose};
+pub use hello::{FOLLOWERS_VERSION, Hello, PROTOCOL_MAGIC, PROTOCOL_VERSION, Purpose};
 pub use message::{
     BallotAnswer, ErrorCode, ErrorFrame, FetchWal, FollowersReport, Message, WalData, decode, encode, encode_to_vec,
 };

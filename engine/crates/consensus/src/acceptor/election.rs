@@ -102,7 +102,8 @@ impl Acceptor {
         // An empty log has no byte that could differ. It may begin anywhere in the committed part of the elected log, even behind
         // X (the end of the log at the election) if this proposer has written for long.
         let empty = flush_lsn == self.identity.start.record_end;
-        let parts = self.state.history.parts_from(&electing.elected.history).filter(|_| !empty);
+        let committed = self.state.commit_lsn.max(self.identity.start.record_end);
+        let parts = self.state.history.parts_from(&electing.elected.history, committed).filter(|_| !empty);
         let common = parts.map_or(flush_lsn, |parts| parts.min(flush_lsn));
         let connection = electing.connection;
         let beyond = empty && flush_lsn > electing.elected.start.record_end.max(electing.elected.commit_lsn);

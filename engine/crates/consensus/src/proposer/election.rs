@@ -115,10 +115,16 @@ impl Proposer {
             let trouble = Trouble::EndOfLogBelowCommit { end: start.record_end, commit_lsn };
             return self.report(voter, trouble);
         }
-        let history = best.history.continued(ballot, start.record_end);
+        let mut history = best.history.continued(ballot, start.record_end);
         let mut timelines = best.timelines.clone();
         timelines.truncate(start.record_end);
         timelines.forget_old_files();
+        // Of an absent member, neither the version nor the oldest WAL is known.
+        if self.peers.iter().all(|peer| peer.is_connected() && peer.takes_cut_history) {
+            history.forget_old_ballots(commit_lsn, self.entries_kept);
+            let oldest_lsn = self.peers.iter().map(|peer| peer.oldest_lsn).min().unwrap_or(Lsn::INVALID);
+            timelines.forget_old_timelines(oldest_lsn, self.entries_kept);
+        }
         self.election =
             Some(Election { start, history, timelines, commit_lsn, hold_until, again_at: now.after(SILENCE_MAX) });
         self.next_attempt_at = None;

@@ -161,6 +161,28 @@ fn attempt_is_one_above_the_highest_known() {
     assert_eq!(vec![send(1), send(3)], drain(&mut proposer));
 }
 
+/// An acceptor of an earlier version compares histories from their first entries on, and would refuse the election.
+#[test]
+fn history_is_cut_only_if_every_member_takes_that() {
+    let old: Vec<_> = (0..2000).map(|n| (ballot(1, n + 1), 8 * u64::from(n))).collect();
+    for (connected, able, entries) in [(3, 3, 101), (3, 2, 2001), (2, 2, 2001)] {
+        let mut proposer = Proposer::new(GRANT, RUN, configuration());
+        for member in 1..=connected {
+            proposer.handle_connected(MemberId(member), &status(member, ballot(7, 0), WRITER), ms(0));
+        }
+        (1..=able).for_each(|member| proposer.handle_takes_cut_history(MemberId(member)));
+        drain(&mut proposer);
+        for member in [1, 2] {
+            let vote = Voted { commit_lsn: at(16_000), ..voted(member, ballot(7, 1), ballot(1, 2000), 16_000, &old) };
+            proposer.handle_message(MemberId(member), AcceptorMessage::Voted(vote), ms(0));
+        }
+
+        let commands = drain(&mut proposer);
+        let (_, ProposerMessage::Elected(elected)) = sent(&commands)[0] else { panic!("{commands:?}") };
+        assert_eq!(entries, elected.history.0.len(), "{connected} {able}");
+    }
+}
+
 #[test]
 fn best_log_of_a_majority_is_elected() {
     let mut proposer = Proposer::new(GRANT, RUN, configuration());

@@ -71,7 +71,7 @@ fn append_port_refuses_certificates_of_other_branches() {
     let shared = Shared::new("branch-append");
     let (shard, generation, from) = (ShardId(1), ShardGeneration(1), FrameSummary::default());
     for (role, purpose) in [
-        (Role::Compute, Purpose::Propose { hears_of_followers: false }),
+        (Role::Compute, Purpose::Propose { version: 1 }),
         (Role::Safekeeper, Purpose::Peer),
         (Role::Compute, Purpose::Read { begin_lsn: START }),
         (Role::PageServer, Purpose::Feed { shard, generation, range: HashRange::ALL, stripe_blocks: 16, from }),

@@ -77,7 +77,7 @@ fn killed_safekeeper_catches_up_without_io_uring() {
 fn wrong_greetings_are_refused_with_a_reason() {
     let cluster = Cluster::new("strangers", Variant::default());
     let safekeeper = &cluster.safekeepers[0];
-    let good = hello(Purpose::Propose { hears_of_followers: false });
+    let good = hello(Purpose::Propose { version: 1 });
     let other_cluster = Hello { log: LogId { cluster: ClusterId([9; 16]), ..log() }, ..good };
     let other_system = Hello { system_id: SystemId(1), ..good };
     let mut other_version = encode_to_vec(&Message::Hello(good)).unwrap();
@@ -141,7 +141,7 @@ fn shipper_gets_the_status_but_no_uncommitted_wal() {
 fn connection_that_ends_inside_a_message_is_no_fault() {
     let cluster = Cluster::new("cut", Variant::default());
     let safekeeper = &cluster.safekeepers[0];
-    let mut proposer = safekeeper.greet(hello(Purpose::Propose { hears_of_followers: false }));
+    let mut proposer = safekeeper.greet(hello(Purpose::Propose { version: 1 }));
     proposer.next(|message| assert!(matches!(message, Message::Acceptor(AcceptorMessage::Status(_))), "{message:?}"));
 
     proposer.stream.write_all(&encode_to_vec(&Message::AskBallot).unwrap()[..3]).unwrap();

@@ -473,7 +473,7 @@ impl Writer {
         };
         stream.set_nodelay(true).unwrap();
         self.links.insert(member, (link, stream.try_clone().unwrap()));
-        self.send(member, &Message::Hello(hello(Purpose::Propose { hears_of_followers: false })));
+        self.send(member, &Message::Hello(hello(Purpose::Propose { version: 1 })));
         let sender = self.sender.clone();
         thread::spawn(move || {
             let _ = receive(member, link, stream, &sender);

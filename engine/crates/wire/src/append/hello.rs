@@ -15,11 +15,12 @@ use crate::bytes::{FieldReader, Put};
 
 /// First 8 bytes of a greeting.
 pub const PROTOCOL_MAGIC: [u8; 8] = *b"lakebase";
-/// Newest version of the append protocol. A greeting names the lowest version that has what its purpose needs, so that
-/// safekeepers can be replaced by newer ones one after the other. A server that does not know the version answers so and closes
-/// the connection.
-pub const PROTOCOL_VERSION: u16 = 2;
-/// The version without [`super::FollowersReport`].
+/// Newest version of the append protocol, in which an election may have forgotten the oldest ballots. A greeting names the lowest
+/// version that has what its purpose needs, so that safekeepers can be replaced by newer ones one after the other. A server that
+/// does not know the version answers so and closes the connection.
+pub const PROTOCOL_VERSION: u16 = 3;
+/// The first version with [`super::FollowersReport`].
+pub const FOLLOWERS_VERSION: u16 = 2;
 const FIRST_VERSION: u16 = 1;
 
 /// First message on a connection. Magic and version have the same place in all versions, so that a peer of any other version gets
@@ -38,8 +39,8 @@ pub struct Hello {
 pub enum Purpose {
     /// A writer: `ProposerMessage`s follow, `AcceptorMessage`s answer, `Status` first.
     Propose {
-        /// The safekeeper sends [`super::FollowersReport`]s, too, which makes this a greeting of version 2.
-        hears_of_followers: bool,
+        /// The version of the greeting, from 1 to [`PROTOCOL_VERSION`].
+        version: u16,
     },
     /// Another safekeeper: `FetchWal` and `AskBallot` follow.
     Peer,
@@ -96,7 +97,7 @@ impl Hello {
     pub(super) fn put(&self, body: &mut Vec<u8>) {
         body.put(&PROTOCOL_MAGIC);
         body.put_u16(match self.purpose {
-            Purpose::Propose { hears_of_followers: true } => PROTOCOL_VERSION,
+            Purpose::Propose { version } => version,
             _ => FIRST_VERSION,
         });
         body.put(&self.log.cluster.0);
@@ -134,7 +135,7 @@ impl Hello {
         let branch = BranchId(fields.array("branch")?);
         let system_id = SystemId(fields.u64("system_id")?);
         let purpose = match fields.u8("purpose")? {
-            1 => Purpose::Propose { hears_of_followers: theirs > FIRST_VERSION },
+            1 => Purpose::Propose { version: theirs },
             2 => Purpose::Peer,
             3 => Purpose::Read { begin_lsn: take_lsn(fields, "begin_lsn")? },
             4 => take_feed(fields)?,

@@ -260,7 +260,7 @@ fn assemble(stream: &[u8], read_bytes: usize) -> Vec<Batch> {
 
 fn hello() -> impl Strategy<Value = Hello> {
     let purpose = prop_oneof![
-        any::<bool>().prop_map(|hears_of_followers| Purpose::Propose { hears_of_followers }),
+        (1..=3u16).prop_map(|version| Purpose::Propose { version }),
         Just(Purpose::Peer),
         Just(Purpose::Ship),
         lsn().prop_map(|begin_lsn| Purpose::Read { begin_lsn }),
@@ -422,7 +422,7 @@ fn version_is_checked_before_all_other_fields() {
     body[8] = 9;
     body.truncate(10);
     let frame = Frame { message: MessageType::Hello, body: &body };
-    assert_eq!(Err(WireError::WrongVersion { theirs: 9, ours: 2 }), decode(frame));
+    assert_eq!(Err(WireError::WrongVersion { theirs: 9, ours: 3 }), decode(frame));
 
     body[0] ^= 1;
     assert_eq!(Err(WireError::BadMagic), decode(Frame { message: MessageType::Hello, body: &body }));
@@ -436,8 +436,9 @@ fn greetings_name_the_lowest_sufficient_version() {
     for (purpose, version) in [
         (Purpose::Peer, 1),
         (Purpose::Read { begin_lsn: Lsn(8) }, 1),
-        (Purpose::Propose { hears_of_followers: false }, 1),
-        (Purpose::Propose { hears_of_followers: true }, 2),
+        (Purpose::Propose { version: 1 }, 1),
+        (Purpose::Propose { version: 2 }, 2),
+        (Purpose::Propose { version: 3 }, 3),
     ] {
         assert_eq!(version, body_of(&Message::Hello(greeting(purpose)))[8], "{purpose:?}");
     }
@@ -463,6 +464,15 @@ fn frame_of_version_1_never_changes() {
     let mut reader = FrameReader::new();
     reader.feed(frame);
     assert_eq!(Ok(message), decode(reader.next().expect("a valid stream").expect("a whole frame")));
+}
+
+#[test]
+fn greeting_of_version_3_never_changes() {
+    let frame = include_bytes!("../../../../../tests/compat/append/propose-v3.frame");
+    let log = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
+    let hello = Hello { log, system_id: SystemId(7), purpose: Purpose::Propose { version: 3 } };
+
+    assert_eq!(frame[..], encode_to_vec(&Message::Hello(hello)).expect("within the limits"));
 }
 
 #[test]

@@ -226,6 +226,6 @@ impl AcceptorNode {
     /// Whether an election with this history would cut the acceptor's log.
     pub(super) fn parts_from(&self, history: &TermHistory) -> bool {
         let end = lsn(self.log.len());
-        self.disk.history.parts_from(history).is_some_and(|parts| parts < end)
+        self.disk.history.parts_from(history, self.disk.commit_lsn).is_some_and(|parts| parts < end)
     }
 }
