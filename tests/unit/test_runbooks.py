@@ -51,6 +51,7 @@ NO_ROW_IN_ENGINE = {
     "no replica can start before the next checkpoint",
     "not a file that a PGDATA may get from the page service: left out",
     "old branch lists stay for now",
+    "old claims stay for now",
     "old manifests or files stay for now",
     "old shard maps stay for now",
     "peer does not read its replies; closing the connection",

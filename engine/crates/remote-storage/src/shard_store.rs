@@ -22,6 +22,9 @@ use crate::{
 /// How many manifests are kept, and how many objects with files that are not in WAL: the newest, and the one before it for
 /// troubleshooting.
 const VERSIONS_KEPT: usize = 2;
+/// How many claims are kept, besides the import's. Only the highest counts, but a listing is no snapshot: it could miss both a
+/// claim that is created meanwhile and one that is removed.
+const CLAIMS_KEPT: usize = 16;
 /// How often the newest manifest may vanish between listing and reading, because its owner goes on writing.
 const NEWEST_TRIES_MAX: u32 = 10;
 
@@ -111,8 +114,28 @@ impl ShardStore {
     /// # Errors
     /// See [`StorageError`].
     pub async fn newest_claim(&self) -> Result<Option<ShardGeneration>, StorageError> {
-        let claims = self.storage.list(&self.directory(Kind::Claims)).await?;
-        Ok(claims.iter().filter_map(|claim| keys::number(keys::name(&claim.key))).max().map(ShardGeneration))
+        Ok(self.claims().await?.pop())
+    }
+
+    /// The generations that are claimed, ascending.
+    async fn claims(&self) -> Result<Vec<ShardGeneration>, StorageError> {
+        let objects = self.storage.list(&self.directory(Kind::Claims)).await?;
+        let mut claims: Vec<_> =
+            objects.iter().filter_map(|claim| keys::number(keys::name(&claim.key))).map(ShardGeneration).collect();
+        claims.sort_unstable();
+        Ok(claims)
+    }
+
+    /// Removes the oldest of `claims`, since each manifest lists them all. If that fails, the next owner removes them.
+    async fn remove_old_claims(&self, claims: &[ShardGeneration]) {
+        // Generation 0 marks the shards of the import (`requests.rs`).
+        let old = claims[..claims.len().saturating_sub(CLAIMS_KEPT)].iter().filter(|generation| generation.0 > 0);
+        let old: Vec<_> = old.map(|generation| keys::claim(self.log, self.shard, *generation)).collect();
+        if !old.is_empty()
+            && let Err(error) = self.storage.delete(old).await
+        {
+            tracing::warn!(shard = self.shard.0, %error, "old claims stay for now");
+        }
     }
 
     /// Claims the shard for `generation` with a new random nonce. For owners that never restart with the same claim.
@@ -145,7 +168,11 @@ impl ShardStore {
         }
         // Check for higher claims again. An owner that claimed a higher generation meanwhile may not have seen this claim, so
         // this owner gives up.
-        self.check_no_claim_from(generation.0.saturating_add(1), generation).await?;
+        let claims = self.claims().await?;
+        if let Some(newest) = claims.last().filter(|newest| **newest > generation) {
+            return Err(self.not_owner(generation, *newest));
+        }
+        self.remove_old_claims(&claims).await;
         Ok(ShardOwner { store: self.clone(), generation })
     }
 

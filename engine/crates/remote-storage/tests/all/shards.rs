@@ -54,6 +54,27 @@ fn generation_is_claimed_once_and_only_upwards() {
     }
 }
 
+/// Regression: each wake of sleeping storage left a claim, and each manifest listed them all.
+#[test]
+fn old_claims_are_removed_and_stay_refused() {
+    let (_scratch, urls) = stores();
+    for url in urls {
+        let store = shard(&url);
+        for generation in 0..20 {
+            assert!(claim(&store, generation).is_ok());
+        }
+
+        let objects = block_on(RemoteStorage::open(&url).unwrap().list(&LOG.to_string())).unwrap();
+        let mut left: Vec<_> = objects
+            .iter()
+            .map(|object| u64::from_str_radix(object.key.rsplit('/').next().unwrap(), 16).unwrap())
+            .collect();
+        left.sort_unstable();
+        assert_eq!([0].into_iter().chain(4..20).collect::<Vec<_>>(), left);
+        assert!(matches!(claim(&store, 2), Err(ShardError::NotOwner { newest: ShardGeneration(19), .. })));
+    }
+}
+
 /// A page server that restarts with its disk continues, unless a newer owner has claimed the shard or the disk is another one. A
 /// manifest that its earlier run sends late must not be overwritten.
 #[test]
