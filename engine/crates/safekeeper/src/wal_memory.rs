@@ -56,9 +56,37 @@ impl Drop for Share {
     }
 }
 
+/// Makes the allocator return the buffer of an archived segment when it is freed. By default, glibc does so only the first time,
+/// and then keeps 16 MiB for each thread that has ever handled a segment.
+pub fn return_segment_buffers() {
+    // SAFETY: no pointers. A refused value leaves the default. The second value is the one that glibc would have reached by
+    // itself; without it, smaller buffers would be returned and fetched again all the time.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 8 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 32 << 20);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: a safekeeper grew by 16 MiB with every other segment that it archived.
+    #[test]
+    fn freed_segment_buffers_take_no_memory() {
+        return_segment_buffers();
+        for _ in 0..3 {
+            let segment = std::hint::black_box(vec![1u8; 16 << 20]);
+            let middle = segment[8 << 20..].as_ptr() as usize;
+            drop(segment);
+
+            let mut is_resident = 0u8;
+            // SAFETY: the kernel only looks the address up, and writes one byte for one page.
+            let is_mapped = unsafe { libc::mincore((middle & !0xFFFF) as *mut _, 1, &raw mut is_resident) } == 0;
+            assert!(!is_mapped || is_resident & 1 == 0);
+        }
+    }
 
     /// A limit that sufficed without recent WAL must not get the safekeeper killed.
     #[test]
