@@ -201,9 +201,9 @@ class Safekeeper(AdminClient):
         """`PUT .../default`. Raises: CallFailed."""
         await self._call("PUT", f"{_log(identity)}/default", Reply)
 
-    async def delete_log(self, identity: Identity) -> None:
+    async def delete_log(self, identity: Identity, *, is_removed: bool) -> None:
         """`DELETE /v1/logs/{cluster}/{branch}`. Raises: CallFailed."""
-        await self._call("DELETE", _log(identity), Reply, seconds=LONG_CALL_SECONDS)
+        await self._call("DELETE", _log(identity) + "?removed" * is_removed, Reply, seconds=LONG_CALL_SECONDS)
 
 
 class PageServer(AdminClient):

@@ -187,6 +187,7 @@ async fn create(
 async fn delete(
     State((_, cores)): Shared,
     Extension(caller): Extension<Caller>,
+    RawQuery(query): RawQuery,
     Path((cluster, branch)): Path<(String, String)>,
 ) -> Answer<serde_json::Value> {
     let log = log_id(&cluster, &branch)?;
@@ -196,7 +197,7 @@ async fn delete(
             let core = core.clone();
             driver::spawn(async move {
                 // Sending fails when the caller has given up the HTTP request.
-                let _ = answer.send(log_directory::delete(&core, log).await);
+                let _ = answer.send(log_directory::delete(&core, log, query.as_deref() == Some("removed")).await);
             });
         })
         .await?;

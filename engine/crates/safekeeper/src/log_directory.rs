@@ -26,6 +26,10 @@ use crate::{
 
 /// How long a creation waits for the disk before it reports that the disk is full.
 const CREATE_LIMIT: Duration = Duration::from_secs(10);
+/// What is remembered for the log of a removed branch. No configuration is newer, so the log cannot be created again.
+const REMOVED: Generation = Generation(u32::MAX);
+/// How many logs of removed branches are remembered. They have no commits to protect: that only refuses late requests.
+const REMOVED_KEPT: usize = 256;
 
 /// The consumer that keeps the WAL from the base backup on: the next writer has to replay it.
 pub const BASE_BACKUP: &str = "base_backup";
@@ -280,6 +284,27 @@ fn remember(path: &Path, generation: Generation) -> io::Result<()> {
     directory.parent().map_or(Ok(()), sync_directory)
 }
 
+/// Marks the log of `path` as removed, and forgets the removed logs beyond the newest `kept`. Blocks.
+fn remember_removed(path: &Path, kept: usize) -> io::Result<()> {
+    remember(path, REMOVED)?;
+    let mut removed = Vec::new();
+    for entry in std::fs::read_dir(path.parent().unwrap_or(path))? {
+        let other = entry?.path();
+        // Other cores write and remove files here meanwhile. A file that cannot be read stays.
+        if let (Ok(Some(REMOVED)), Ok(time)) = (remembered(&other), other.metadata().and_then(|it| it.modified())) {
+            removed.push((other == path, time, other));
+        }
+    }
+    removed.sort_unstable();
+    for (.., old) in &removed[..removed.len().saturating_sub(kept)] {
+        match std::fs::remove_file(old) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 async fn make_directories(directory: &Path) -> io::Result<()> {
     let directory = directory.to_owned();
     driver::unblock(move || {
@@ -293,11 +318,11 @@ async fn make_directories(directory: &Path) -> io::Result<()> {
     .await
 }
 
-/// Deletes a log, damaged or not; returns `false` when it does not exist.
+/// Deletes a log, damaged or not; returns `false` when it does not exist. `is_removed`: its branch is gone for good.
 ///
 /// # Errors
 /// The file system failed. Call this again to delete what is left.
-pub async fn delete(core: &Rc<Core>, log: LogId) -> io::Result<bool> {
+pub async fn delete(core: &Rc<Core>, log: LogId, is_removed: bool) -> io::Result<bool> {
     let process = &core.process;
     let Some(_busy) = core.begin(log) else { return Err(io::Error::other("the log is being created or deleted")) };
     let open = core.remove(log);
@@ -312,6 +337,9 @@ pub async fn delete(core: &Rc<Core>, log: LogId) -> io::Result<bool> {
         move || -> io::Result<bool> {
             if !directory.exists() {
                 return Ok(false);
+            }
+            if is_removed {
+                remember_removed(&known_path(&process, log), REMOVED_KEPT)?;
             }
             // Remove the control files last: an interrupted deletion then leaves a damaged log, which can be deleted again.
             let wal = directory.join("wal");
@@ -340,6 +368,21 @@ mod tests {
     use pgtypes::{BranchId, ClusterId, DiskId, MemberId};
 
     use super::*;
+
+    /// Regression: each branch left a file on each safekeeper for ever. That of a lost log still protects commits.
+    #[test]
+    fn only_the_oldest_removed_logs_are_forgotten() {
+        let directory = std::env::temp_dir().join(format!("lakebase-known-{}", std::process::id()));
+        remember(&directory.join("lost"), Generation(7)).unwrap();
+
+        for name in ["a", "b", "c", "d"] {
+            remember_removed(&directory.join(name), 2).unwrap();
+        }
+
+        let known = ["lost", "a", "b", "c", "d"].map(|name| remembered(&directory.join(name)).unwrap());
+        std::fs::remove_dir_all(&directory).unwrap();
+        assert_eq!([Some(Generation(7)), None, None, Some(REMOVED), Some(REMOVED)], known);
+    }
 
     /// If they were registered later, the consumers could be missing after a crash, and the log would remove WAL that the next
     /// writer has to replay.

@@ -240,6 +240,8 @@ class DeleteLog:
 
     member: str
     identity: Identity
+    is_removed: bool = False
+    """The branch is gone for good, so the safekeeper need not remember its log for ever."""
 
 
 @dataclass(frozen=True)

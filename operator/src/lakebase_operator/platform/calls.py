@@ -74,8 +74,8 @@ async def call(clients: Clients, step: Call) -> Answer:
             await clients.safekeeper(member).forget_shard(identity, shard)
         case FlushLayers(member):
             await clients.page_server(member).flush_layers()
-        case DeleteLog(member, identity):
-            await clients.safekeeper(member).delete_log(identity)
+        case DeleteLog(member, identity, is_removed):
+            await clients.safekeeper(member).delete_log(identity, is_removed=is_removed)
         case SetDefaultLog(member, identity):
             await clients.safekeeper(member).set_default_log(identity)
         case FindMoment(member, moment):

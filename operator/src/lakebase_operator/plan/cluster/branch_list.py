@@ -70,7 +70,7 @@ def remove_remains(draft: Draft) -> None:
         logs = [*(log.identity for log in last.now.logs), *(identity for identity, _ in last.now.damaged)]
         removed = [log for log in logs if log.cluster == draft.identity.cluster and log.branch in found.removed]
         if removed:
-            draft.do(DeleteLog(name, removed[0]))
+            draft.do(DeleteLog(name, removed[0], is_removed=True))
     restore = stored.restore
     needed = ("", draft.identity.branch, *((restore.branch, restore.from_branch) if restore else ()))
     for name in sorted(draft.whole.members):
