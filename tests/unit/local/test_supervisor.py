@@ -134,6 +134,23 @@ def test_a_large_log_is_set_aside_at_a_start(site: Site) -> None:
     assert (site.root / "m.log.1").stat().st_size == 65 << 20
 
 
+def test_the_large_log_of_a_running_member_is_emptied(site: Site) -> None:
+    """Regression: only a start bounded a log, and a safekeeper may run for years. A new supervisor looks at once."""
+    log, first = site.root / "m.log", site.start()
+    site.want("while sleep 0.05; do echo hello; done")
+    site.wait(Phase.RUNNING)
+    first.kill()
+    first.wait()
+    with log.open("ab") as file:
+        file.truncate(65 << 20)
+
+    site.start()
+
+    wait_for("new lines in an emptied log", lambda: 0 < log.stat().st_size < 1 << 20)
+    assert log.read_text().startswith("hello\n")
+    assert (site.root / "m.log.1").stat().st_size >= 64 << 20
+
+
 def test_a_member_that_shall_not_be_restarted_stays_ended_until_its_incarnation_is_raised(site: Site) -> None:
     """The operator's plan decides whether a compute starts again."""
     site.start()

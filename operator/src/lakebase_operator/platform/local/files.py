@@ -28,8 +28,10 @@ class FileDamaged(ValueError):
 # How much of the end of a log is read for an error message.
 _LOG_BYTES = 4096
 _LOG_LINE_CHARACTERS = 300
-# A branch has about ten files that are read in each round. Above the limit, files are parsed again.
-_PARSED_FILES_MAX = 4096
+# A branch has about ten paths that each round needs. Above the limit, they are built again.
+_PATHS_MAX = 4096
+# After so many further files, the contents of those that are gone are forgotten.
+_PARSED_FILES_SLACK = 64
 
 
 def write_durably(path: Path, content: str, mode: int = 0o644, *, group: int | None = None) -> None:
@@ -83,7 +85,7 @@ def locked(path: Path, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Generator[N
         os.close(descriptor)
 
 
-@lru_cache(maxsize=_PARSED_FILES_MAX)
+@lru_cache(maxsize=_PATHS_MAX)
 def below(directory: Path, name: str) -> Path:
     """Returns `directory / name`, for paths that each round needs: to build and spell one takes as long as reading its file."""
     return directory / name
@@ -119,7 +121,7 @@ def read_parsed(path: Path, parse: Callable[[Path, dict[str, object]], T]) -> T 
     except FileNotFoundError:
         return None
     # Contents are compared, because two versions of a file can have the same time, size and inode.
-    last = _last_parsed(os.fspath(path), parse)
+    last = _PARSED.place(os.fspath(path), parse)
     with suppress(KeyError):
         return last[content]
     value = parse(path, _json_object(path, content))
@@ -146,10 +148,23 @@ def _json_object(path: Path, content: bytes) -> dict[str, object]:
     return cast("dict[str, object]", value)
 
 
-@lru_cache(maxsize=_PARSED_FILES_MAX)
-def _last_parsed(_path: str, _parse: object) -> dict[bytes, Any]:
-    """Returns the place for the last contents of a file, and for what a parser has made of them."""
-    return {}
+class _ParsedFiles:
+    """The last contents of files, and what parsers have made of them. Safe to use from any thread."""
+
+    def __init__(self) -> None:
+        self._places: dict[tuple[str, object], dict[bytes, Any]] = {}
+        self._sweep_at = _PARSED_FILES_SLACK
+
+    def place(self, path: str, parse: object) -> dict[bytes, Any]:
+        """Returns the place for one file and parser."""
+        if len(self._places) > self._sweep_at:
+            # Nothing reads the files of a deleted branch again. Unlike Path.exists, os.access never raises.
+            self._places = {key: it for key, it in self._places.copy().items() if os.access(key[0], os.F_OK)}
+            self._sweep_at = len(self._places) + _PARSED_FILES_SLACK
+        return self._places.setdefault((path, parse), {})
+
+
+_PARSED = _ParsedFiles()
 
 
 @cache

@@ -24,6 +24,7 @@ from lakebase_operator.platform.local.directory import METRICS, UI, Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.history import page_servers
 from lakebase_operator.platform.local.local_platform import LocalPlatform
+from lakebase_operator.platform.local.log_files import append_event
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.situation import measure_members, situation
 from lakebase_operator.platform.local.state_files import read_status
@@ -289,5 +290,5 @@ def _record(directory: Directory, event: Event) -> None:
         "message": event.message,
     }
     # Ignore a full disk: the event is also in the operator's log.
-    with contextlib.suppress(OSError), directory.events.open("a") as file:
-        file.write(json.dumps(line) + "\n")
+    with contextlib.suppress(OSError):
+        append_event(directory.events, json.dumps(line))

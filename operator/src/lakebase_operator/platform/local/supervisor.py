@@ -19,6 +19,7 @@ from pathlib import Path
 
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.confinement import shortcomings
+from lakebase_operator.platform.local.log_files import copy_aside, set_aside
 from lakebase_operator.platform.local.members import (
     BACKUP_VARIABLES,
     LAKEHOUSE_VARIABLES,
@@ -44,8 +45,8 @@ _BACKOFF_SECONDS_MAX = 5.0
 _STEADY_SECONDS = 30.0
 # A process that exits sooner than this counts towards a crash loop.
 _QUICK_SECONDS = 5.0
-# A larger log is renamed to NAME.1 at the next start, replacing the previous one.
-_LOG_BYTES_MAX = 64 << 20
+# How often the sizes of running members' logs are checked.
+_LOGS_SECONDS = 60.0
 
 # The pid in the lock file is padded to this width, so that it can be overwritten in place.
 _PID_CHARACTERS = 20
@@ -128,6 +129,7 @@ class Supervisor:
         self._selector.register(self._wake, selectors.EVENT_READ, lambda: drain(self._wake))
         self._ending = False
         self._killing = False
+        self._logs_at = 0.0
 
     def run(self, is_deleted: Callable[[], bool] = lambda: False) -> None:
         """Keeps the members running until SIGTERM or SIGINT; a second one kills them at once, as does `is_deleted`."""
@@ -143,6 +145,7 @@ class Supervisor:
                 return
             now = boot_seconds()
             self._reconcile(now)
+            self._bound_logs(now)
             for key, _ in self._selector.select(max(0.0, self._next_deadline(now) - now)):
                 act: Callable[[], None] = key.data
                 act()
@@ -150,6 +153,13 @@ class Supervisor:
         for member in self._members.values():
             self._report(member)
         _log.info("everything has ended")
+
+    def _bound_logs(self, now: float) -> None:
+        if now >= self._logs_at:
+            self._logs_at = now + _LOGS_SECONDS
+            for member in self._members.values():
+                if member.phase is Phase.RUNNING and member.wanted is not None:
+                    copy_aside(Path(member.wanted.log))
 
     def _kill_all(self) -> None:
         """Kills all members and reports nothing: an orderly stop would write files, and so create the directory again."""
@@ -344,8 +354,7 @@ class Supervisor:
             if confinement is not None and (lacks := shortcomings()):
                 _log.warning("%s is not fully confined: this machine lacks %s", member.name, lacks)
             log = Path(wanted.log)
-            if log.exists() and log.stat().st_size > _LOG_BYTES_MAX:
-                log.rename(log.with_name(f"{log.name}.1"))
+            set_aside(log)
             with log.open("ab") as output:
                 child = subprocess.Popen(
                     wanted.command,
