@@ -37,7 +37,8 @@ _LOOKUP_CONNECTIONS = 1
 _RESET = "/* lakebase: reset */"
 """Marks the reset query for the engine (`vfs/src/pooled.rs`), which takes the mark alone for `DISCARD ALL`."""
 _DEFAULTS = {
-    "max_client_conn": "1000",
+    # Room for a thousand clients: the pooler's own session with PgBouncer counts, too.
+    "max_client_conn": "1024",
     # JDBC sends it, and a pooler of an earlier release would refuse it.
     "ignore_startup_parameters": "extra_float_digits",
     "log_connections": "0",
