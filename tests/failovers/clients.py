@@ -43,6 +43,12 @@ class SigningInserters(Inserters):
     def __init__(self, target: Callable[[], str | None], threads: int = 4) -> None:
         super().__init__(target, threads)
         self._signed: list[Signed] = []
+        self._last_servers: dict[int, Server] = {}
+
+    def last_servers(self) -> list[Server]:
+        """Returns for each client that has committed the server that acknowledged its last commit."""
+        with self._lock:
+            return list(self._last_servers.values())
 
     def signed(self, since: int = 0) -> list[Signed]:
         """Returns all acknowledgements so far in the order of arrival, without the first `since`."""
@@ -66,6 +72,7 @@ class SigningInserters(Inserters):
         with self._lock:
             self._acknowledged.append(acknowledgement)
             self._signed.append(Signed(acknowledgement, Server(*row)))
+            self._last_servers[threading.get_ident()] = Server(*row)
 
 
 class DirectSession:

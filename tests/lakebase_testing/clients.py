@@ -50,6 +50,9 @@ class Inserters:
     `target` returns the connection string of the current writer, or None while there is none. Times are CLOCK_MONOTONIC.
     """
 
+    thinking_seconds = _THINKING_SECONDS
+    retry_seconds = _RETRY_SECONDS
+
     def __init__(self, target: Callable[[], str | None], threads: int = 4) -> None:
         self._target = target
         self._ended = threading.Event()
@@ -131,13 +134,13 @@ class Inserters:
                 with psycopg.connect(dsn, autocommit=True) as connection:
                     with self._lock:
                         self._connections[number] = connection
-                    while not self._ended.wait(_THINKING_SECONDS):
+                    while not self._ended.wait(self.thinking_seconds):
                         self._insert(connection)
             # These clients are made for servers that go away.
             except (psycopg.OperationalError, psycopg.InterfaceError) as error:
                 with self._lock:
                     self.errors.append(str(error).strip())
-                self._ended.wait(_RETRY_SECONDS)
+                self._ended.wait(self.retry_seconds)
             # No other error may happen: `end` fails the test with it.
             except psycopg.Error as error:
                 self._failures.append(error)

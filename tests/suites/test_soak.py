@@ -58,6 +58,11 @@ def test_soak_month(run: Commands) -> None:
     run.pytest("tests/month")
 
 
+def test_soak_years(run: Commands) -> None:
+    """Nothing grows in 2,000 failovers, branches and backups, and 1,000 connections come through a failover."""
+    run.pytest("tests/years -s")
+
+
 def test_soak_api_server(run: Commands) -> None:
     """A hundred lakebases, and fifty branches. It needs root, so it runs only when it is named."""
     run.pytest("tests/api_server -m soak", before="scripts/kubernetes;")
