@@ -25,6 +25,7 @@ from bench import (
     operator_load,
     ordinary,
     pooler,
+    relations,
     replicas,
     reshard,
     scale,
@@ -79,6 +80,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "autoscale": (("autoscale",), autoscale.measure),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
     "scale": (("scale",), scale.measure),
+    "relations": (("relations",), relations.measure),
     "writer_changes": (("P13", "P13-max", "P13-planned", "P13-planned-max"), writer_changes.measure),
     "page_server_lost": (("P13-page-server",), writer_changes.measure_page_server),
     "operator_load": (
@@ -115,6 +117,7 @@ LONG: Sequence[str] = (
         "standby",
         "autoscale",
         "bulk_load",
+        "relations",
         "scale",
         "rig_check",
         *deployed.RUNS,

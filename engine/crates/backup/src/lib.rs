@@ -15,7 +15,6 @@
 extern crate alloc;
 
 mod checkpoint_record;
-mod free_space;
 mod free_space_files;
 mod layout;
 mod plan;
@@ -23,15 +22,16 @@ mod relations;
 mod replica;
 mod slots;
 mod slru_files;
+mod statistics;
 mod synthetic_checkpoint;
 mod transaction_ids;
 
 pub use checkpoint_record::{CheckpointRecord, CheckpointRecordError, LastCheckpoint};
-pub use free_space::{FreeSpaceError, compact_free_space, expand_free_space, free_space_map_of};
-pub use free_space_files::{MAP_BYTES_MAX, is_free_space_map};
+pub use free_space_files::{FreeSpaceFile, FreeSpaceFiles, MAP_BYTES_MAX, MapPart};
 pub use plan::{Contents, Plan, PlanError, SmallFile, Source, files_outside_wal, plan};
 pub use relations::{RelationError, RelationFile, RelationPages};
 pub use replica::{ReplicaSource, plan_replica};
 pub use slots::{Slots, WalLayout};
 pub use slru_files::{SlruError, SlruFile, slru_pages_of_start};
+pub use statistics::{STATISTICS_FILES, StatisticsFile};
 pub use synthetic_checkpoint::{SyntheticCheckpoint, WalFacts, WalFile, WalPageError, WalPiece};

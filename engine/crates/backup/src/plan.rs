@@ -18,14 +18,14 @@ use wal::{Fork, RelFileLocator};
 
 use crate::{
     checkpoint_record::CheckpointRecordError,
-    free_space::free_space_map_of,
-    free_space_files::free_space_files,
+    free_space_files::{FreeSpaceFiles, MAP_BYTES_MAX, MapPart, free_space_files},
     layout::{CONTROL_FILE, DIRECTORIES, VERSION_FILE, is_advisory},
     relations::{
         DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, RelationError, RelationFile, Unlogged, directory, relation_files,
     },
     slots::Slots,
     slru_files::{SlruError, SlruFile, metadata_slru, slru_files},
+    statistics::unpack_statistics,
     synthetic_checkpoint::{SyntheticCheckpoint, WalFacts, WalPageError},
     transaction_ids::settle_next_xid,
 };
@@ -66,7 +66,7 @@ pub struct Contents {
     pub directories: Vec<String>,
     /// Files with their contents; mode 0600.
     pub files: Vec<SmallFile>,
-    /// Relation files, with their lengths.
+    /// Relation files, with their lengths, sorted by relation, fork and segment.
     pub relations: Vec<RelationFile>,
     /// Files of SLRUs that are not among `files`, because pages of them are still to be fetched.
     pub slru_files: Vec<SlruFile>,
@@ -76,11 +76,10 @@ pub struct Contents {
     pub segment_blocks: u32,
     /// Contents of `pg_control`; [`Contents::control_file`] encodes the file.
     pub control: ControlFile,
-    /// Paths of advisory files that a PGDATA must not have. The caller logs them.
+    /// Paths of advisory files that a PGDATA must not have, or that are damaged. The caller logs them.
     pub left_out: Vec<String>,
-    /// Paths of free-space maps that are no longer useful. A writer hands in an empty file for each, which removes it from the
-    /// page service.
-    pub useless_maps: Vec<String>,
+    /// The free-space maps, which are not among `files`.
+    pub maps: FreeSpaceFiles,
     /// Databases and relations in tablespaces, which this PGDATA cannot have. PostgreSQL reports an error when one is used;
     /// everything else works. The caller logs them.
     pub in_tablespaces: Vec<String>,
@@ -204,10 +203,9 @@ pub(crate) fn contents(
     let forks = all_forks.iter().copied().filter(|(relation, ..)| has_directory(*relation));
     let relations = relation_files(forks, &listing.databases, segment_blocks, unlogged)?;
     let (mut files, mut left_out) = advisory_files(&listing);
+    left_out.extend(unpack_statistics(&mut files));
     files.push(SmallFile { path: VERSION_FILE.into(), contents: control.major.version_file() });
-    let maps = free_space_files(&listing.advisory, all_forks);
-    files.extend(maps.files);
-    left_out.extend(maps.left_out);
+    let maps = free_space_files(&listing.advisory, &relations, segment_blocks, MAP_BYTES_MAX);
     files.extend(database_files(&listing, control.major));
     let are_slrus_served = listing.listed_slru_pages.is_some();
     let listed = listing.listed_slru_pages.take().unwrap_or_default();
@@ -225,7 +223,6 @@ pub(crate) fn contents(
     let mut directories: Vec<String> = DIRECTORIES.iter().copied().map(String::from).collect();
     directories
         .extend(listing.databases.iter().filter_map(|database| directory(*database)).filter(|path| path != "global"));
-    let useless_maps = maps.useless;
     Ok(Contents {
         directories,
         files,
@@ -235,7 +232,7 @@ pub(crate) fn contents(
         segment_blocks,
         control,
         left_out,
-        useless_maps,
+        maps,
         in_tablespaces,
     })
 }
@@ -307,7 +304,7 @@ fn advisory_files(listing: &MetadataListing) -> (Vec<SmallFile>, Vec<String>) {
     for file in listing.advisory.iter().filter(|file| file.name != VERSION_FILE) {
         if is_advisory(&file.name) {
             files.insert(&file.name, &file.contents);
-        } else if file.name != CONTROL_FILE && free_space_map_of(&file.name).is_none() {
+        } else if file.name != CONTROL_FILE && MapPart::named(&file.name).is_none() {
             left_out.push(file.name.clone());
         }
     }

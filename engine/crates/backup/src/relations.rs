@@ -1,11 +1,6 @@
 //! The relation files of a PGDATA.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    vec::Vec,
-};
+use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 
 use redo::Database;
 use wal::{Fork, RelFileLocator};
@@ -87,14 +82,11 @@ pub(crate) fn relation_files(
     segment_blocks: u32,
     unlogged: Unlogged,
 ) -> Result<Vec<RelationFile>, RelationError> {
-    let mut relations: BTreeMap<RelFileLocator, BTreeMap<Fork, u32>> = BTreeMap::new();
-    for (relation, fork, blocks) in forks {
-        if fork != Fork::FreeSpaceMap {
-            relations.entry(relation).or_default().insert(fork, blocks);
-        }
-    }
-    let mut files = Vec::new();
-    for (relation, forks) in relations {
+    let mut all: Vec<_> = forks.into_iter().filter(|(_, fork, _)| *fork != Fork::FreeSpaceMap).collect();
+    all.sort_unstable();
+    let mut files = Vec::with_capacity(all.len());
+    for forks in all.chunk_by(|(one, ..), (other, ..)| one == other) {
+        let relation = forks[0].0;
         let database = Database { tablespace: relation.tablespace, database: relation.database };
         let directory = directory(database).ok_or(RelationError::Tablespace(relation))?;
         if database.tablespace != GLOBAL_TABLESPACE && !databases.contains(&database) {
@@ -106,14 +98,14 @@ pub(crate) fn relation_files(
                 files.push(RelationFile { path, relation, fork, segment, blocks, pages });
             });
         };
-        match forks.get(&Fork::Init) {
+        match forks.iter().find(|(_, fork, _)| *fork == Fork::Init).map(|(.., blocks)| blocks) {
             Some(&blocks) if blocks > segment_blocks => return Err(RelationError::InitFork { relation, blocks }),
             Some(&blocks) if unlogged == Unlogged::InitOnly => add(Fork::Init, blocks, RelationPages::CopyOfInit),
             Some(&blocks) => {
                 add(Fork::Main, blocks, RelationPages::CopyOfInit);
                 add(Fork::Init, blocks, RelationPages::Service);
             }
-            None => forks.into_iter().for_each(|(fork, blocks)| add(fork, blocks, RelationPages::Service)),
+            None => forks.iter().for_each(|(_, fork, blocks)| add(*fork, *blocks, RelationPages::Service)),
         }
     }
     Ok(files)

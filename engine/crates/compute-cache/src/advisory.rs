@@ -8,15 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use backup::SmallFile;
+use backup::{STATISTICS_FILES, SmallFile, StatisticsFile};
 use compute_postgres::{FileRights, Stamp, User, drained_slots, stamp};
 use wal::crc32c;
 use wire::page::ADVISORY_BYTES_MAX;
 
 /// Files that users change with an editor or by `ALTER SYSTEM`.
 const CONFIGURATION: [&str; 4] = ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"];
-/// Cumulative statistics, which PostgreSQL writes only at a clean stop, and removes when it has loaded them.
-const STATISTICS: [&str; 2] = ["pg_stat/pgstat.stat", "pg_stat/pg_stat_statements.stat"];
 
 /// A file whose present version the page service does not have.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -59,9 +57,16 @@ impl AdvisoryFiles {
     /// # Errors
     /// A file cannot be read.
     pub fn after_cold_start(pgdata: &Path, user: Option<&User>) -> io::Result<Self> {
-        let outdated = STATISTICS.into_iter().filter(|name| pgdata.join(name).exists()).collect();
+        let mut outdated = Vec::new();
+        for statistics in &STATISTICS_FILES {
+            match stamp(&pgdata.join(statistics.path()))? {
+                Some(found) if found.bytes > ADVISORY_BYTES_MAX as u64 => outdated.extend(statistics.parts),
+                Some(_) => outdated.push(statistics.path()),
+                None => {}
+            }
+        }
         let mut files = Self { pgdata: pgdata.to_owned(), user: user.cloned(), kept: BTreeMap::new(), outdated };
-        for file in files.changed(&CONFIGURATION)? {
+        for file in files.changed()? {
             files.mark_uploaded(&file);
         }
         Ok(files)
@@ -69,7 +74,7 @@ impl AdvisoryFiles {
 
     /// Whether the page service has the statistics of an earlier stop.
     pub fn has_statistics(&self) -> bool {
-        self.outdated.contains(&STATISTICS[0])
+        self.outdated.contains(&STATISTICS_FILES[0].path())
     }
 
     /// Configuration files that changed since the page service got them, and empty ones in place of outdated statistics. Costs
@@ -78,24 +83,37 @@ impl AdvisoryFiles {
     /// # Errors
     /// A file cannot be read.
     pub fn changed_configuration(&mut self) -> io::Result<Vec<ChangedFile>> {
-        let mut changed = self.changed(&CONFIGURATION)?;
+        let mut changed = self.changed()?;
         changed.extend(self.outdated.iter().map(|name| ChangedFile { name, contents: Vec::new(), stamp: None }));
         Ok(changed)
     }
 
-    /// After a clean stop: the changed configuration files, the statistics if they changed, and the drained slots.
+    /// After a clean stop: the changed configuration files, the statistics, and the drained slots.
     ///
     /// # Errors
     /// A file cannot be read.
     pub fn changed_at_stop(&mut self) -> io::Result<Vec<ChangedFile>> {
         let mut changed = self.changed_configuration()?;
-        changed.extend(self.changed(&STATISTICS)?);
+        for statistics in &STATISTICS_FILES {
+            changed.extend(self.parts_of(statistics)?);
+        }
         match self.drained_slots() {
             Ok(file) => changed.extend(file),
             // Only an upgrade needs the file, and it refuses to go on without it.
             Err(error) => tracing::info!(%error, "no logical slot counts as drained"),
         }
         Ok(changed)
+    }
+
+    fn parts_of(&self, statistics: &StatisticsFile) -> io::Result<Vec<ChangedFile>> {
+        let (_rights, path) = (FileRights::of(self.user.as_ref())?, self.pgdata.join(statistics.path()));
+        let Some(stamp) = stamp(&path)? else { return Ok(Vec::new()) };
+        let contents = (stamp.bytes <= StatisticsFile::BYTES_MAX as u64).then(|| fs::read(&path)).transpose()?;
+        let Some(parts) = contents.and_then(|contents| statistics.pack(contents)) else {
+            warn_of_length(statistics.path(), stamp.bytes);
+            return Ok(Vec::new());
+        };
+        Ok(parts.into_iter().map(|(name, contents)| ChangedFile { name, contents, stamp: Some(stamp) }).collect())
     }
 
     fn drained_slots(&self) -> io::Result<Option<ChangedFile>> {
@@ -115,8 +133,9 @@ impl AdvisoryFiles {
         newest: &[SmallFile],
         write: impl Fn(&Path, &[u8]) -> io::Result<()>,
     ) -> io::Result<Vec<&'static str>> {
-        let own: Vec<&str> = self.changed(&CONFIGURATION)?.iter().map(|file| file.name).collect();
-        self.outdated = STATISTICS.into_iter().filter(|name| newest.iter().any(|file| file.path == *name)).collect();
+        let own: Vec<&str> = self.changed()?.iter().map(|file| file.name).collect();
+        let parts = STATISTICS_FILES.iter().flat_map(|statistics| statistics.parts);
+        self.outdated = parts.filter(|name| newest.iter().any(|file| file.path == *name)).collect();
         let mut replaced = Vec::new();
         for name in CONFIGURATION {
             let Some(file) = newest.iter().find(|file| file.path == name) else { continue };
@@ -141,12 +160,12 @@ impl AdvisoryFiles {
         }
     }
 
-    fn changed(&mut self, names: &[&'static str]) -> io::Result<Vec<ChangedFile>> {
+    fn changed(&mut self) -> io::Result<Vec<ChangedFile>> {
         // Read with PostgreSQL's rights: what PostgreSQL may not read must not get into the next replica's PGDATA through the
         // page service.
         let _rights = FileRights::of(self.user.as_ref())?;
         let mut changed = Vec::new();
-        for name in names {
+        for name in CONFIGURATION {
             let path = self.pgdata.join(name);
             let Some(stamp) = stamp(&path)? else { continue };
             if self.kept.get(name).is_some_and(|kept| kept.stamp == stamp) {
@@ -162,11 +181,7 @@ impl AdvisoryFiles {
             match self.kept.get_mut(name) {
                 Some(kept) if (kept.checksum, kept.bytes) == (checksum, contents.len()) => kept.stamp = stamp,
                 _ if contents.len() > ADVISORY_BYTES_MAX => {
-                    tracing::warn!(
-                        name,
-                        bytes = contents.len(),
-                        "too long for the page service: a later start will not have it"
-                    );
+                    warn_of_length(name, stamp.bytes);
                     self.kept.insert(name, Kept { stamp, checksum, bytes: contents.len() });
                 }
                 // Empty contents make the page service remove the file. That is right: PostgreSQL takes a missing file for an
@@ -176,6 +191,10 @@ impl AdvisoryFiles {
         }
         Ok(changed)
     }
+}
+
+fn warn_of_length(name: &str, bytes: u64) {
+    tracing::warn!(name, bytes, "too long for the page service: a later start will not have it");
 }
 
 #[cfg(test)]
@@ -247,6 +266,13 @@ mod tests {
         fs::write(pgdata.join("pg_stat/pgstat.stat"), "statistics").expect("written");
         assert!(files.changed_configuration().expect("read").is_empty());
         assert_eq!(vec!["pg_stat/pgstat.stat"], names(&files.changed_at_stop().expect("read")));
+
+        // Long statistics are packed, and the next writer withdraws all their parts.
+        fs::write(pgdata.join("pg_stat/pgstat.stat"), vec![7; ADVISORY_BYTES_MAX + 1]).expect("written");
+        let [packed] = &files.changed_at_stop().expect("read")[..] else { panic!("one part") };
+        assert!(packed.contents.len() < 100_000);
+        let mut next = AdvisoryFiles::after_cold_start(&pgdata, None).expect("read");
+        assert_eq!(STATISTICS_FILES[0].parts.to_vec(), names(&next.changed_configuration().expect("read")));
         fs::remove_dir_all(pgdata).expect("removed");
     }
 }

@@ -1,8 +1,8 @@
-//! Writes the PGDATA of a cold start: the files of `backup`'s plan, files of relations and SLRUs as holes of the right length, and the block
-//! map that marks their blocks as absent.
+//! Writes the PGDATA of a cold start: the files of `backup`'s plan, files of relations and SLRUs as holes of the right length, and the
+//! block map that marks their blocks as absent.
 //!
-//! The cost is that of creating one file for each relation, whatever its size, and for each 256 KiB of SLRUs. Nothing is synced: after a crash PGDATA is made
-//! again.
+//! The cost is that of creating one file for each 256 KiB of SLRUs. Files of relations are deferred until their first use, unless they
+//! are few. Nothing is synced: after a crash PGDATA is made again.
 
 use std::{
     fs::{self, OpenOptions},
@@ -14,7 +14,7 @@ use std::{
 
 use backup::{Contents, RelationFile, RelationPages, WalFile};
 use compute_postgres::{
-    Futex, SharedBlocks, User,
+    FileRights, Futex, SharedBlocks, SharedDeferred, User,
     restore::{RestoreError, set_owner, write_as_user},
 };
 use layers::Slru;
@@ -24,11 +24,12 @@ use vfs_abi::blocks::{
     BLOCK_BYTES, BlockMap, EVICT_ALWAYS, EVICT_BY_AGENT, FILE_BLOCKS_MAX, FileKey, INIT_FORK, Layout, LayoutFault,
     MapFull,
 };
+use vfs_abi::deferred::{Deferred, FREE_SPACE_FORK};
 use vfs_abi::slru;
 use wal::{Fork, RelFileLocator};
 
 use crate::{
-    limits::Evict,
+    limits::{CacheLimits, Evict},
     sparse::{SparseFile, make_directories, make_files, reserve, spread_directories},
 };
 
@@ -40,6 +41,9 @@ const FILES_LIMIT: u32 = 1 << 22;
 /// The number of chunks of 16 MiB that the map has room for: 64 TiB of touched blocks, and at least one chunk for each file.
 /// Unused chunks take no memory, but 40 GB of address space in each process.
 const CHUNKS_MAX: u32 = 1 << 22;
+
+/// Up to this many relation files are created before PostgreSQL starts, so that a small PGDATA looks as people and programs expect.
+const FILES_AT_ONCE_MAX: usize = 4096;
 
 /// A file whose name warns people that the directory is only a cache. It cannot be read, so that tools that copy the directory
 /// (rsync, tar, file-system backups) fail instead of copying files that are mostly holes. PostgreSQL never touches it.
@@ -74,6 +78,7 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
 
 /// Makes the PGDATA of the plan in `draft`, which must not exist, and then renames it to `pgdata`. `wal` are its WAL segments,
 /// none for a standby. `init_pages` are the contents of the files that begin as copies of init forks, in the order of the plan.
+/// The other files of relations are left to [`defer_files`].
 ///
 /// # Errors
 /// A file cannot be made, or `interrupted` was set.
@@ -93,20 +98,13 @@ pub fn write_pgdata(
         spread_directories(parent);
     }
     make_directories(draft, plan.directories.iter().map(Path::new), user)?;
-    let mut sparse = Vec::with_capacity(plan.relations.len());
-    let mut copies = init_pages.iter();
-    for file in &plan.relations {
-        match file.pages {
-            RelationPages::Service => {
-                sparse.push(SparseFile { path: PathBuf::from(&file.path), bytes: u64::from(file.blocks) * BLOCK_BYTES })
-            }
-            RelationPages::CopyOfInit => {
-                let pages = copies.next().expect("one for each file that begins as a copy");
-                write_as_user(&draft.join(&file.path), pages, user)?;
-            }
-        }
+    let copies = plan.relations.iter().filter(|file| file.pages == RelationPages::CopyOfInit);
+    assert_eq!(copies.clone().count(), init_pages.len(), "one for each file that begins as a copy");
+    for (file, pages) in copies.zip(init_pages) {
+        write_as_user(&draft.join(&file.path), pages, user)?;
     }
-    sparse.extend(plan.slru_files.iter().map(|file| SparseFile { path: file.path().into(), bytes: file.bytes() }));
+    let sparse: Vec<_> =
+        plan.slru_files.iter().map(|file| SparseFile { path: file.path().into(), bytes: file.bytes() }).collect();
     make_files(draft, &sparse, user, interrupted)?;
     for file in plan.slru_files.iter().filter(|file| !file.local.is_empty()) {
         let path = draft.join(file.path());
@@ -134,6 +132,36 @@ pub fn write_pgdata(
     set_owner(&sentinel, user)?;
     fs::rename(draft, pgdata).map_err(at(pgdata))?;
     Ok(())
+}
+
+/// The table of the files whose pages the page service has, and of the free-space maps. Each is made when it is first used.
+///
+/// # Errors
+/// Too little memory, or a file cannot be made.
+pub fn defer_files(
+    plan: &Contents,
+    pgdata: &Path,
+    user: Option<&User>,
+    limits: &CacheLimits,
+) -> Result<SharedDeferred, ColdStartError> {
+    let holes = plan.relations.iter().filter(|file| file.pages == RelationPages::Service);
+    let holes = holes.map(|file| Deferred { key: key_of(file), blocks: file.blocks, map: &[] });
+    let maps = plan.maps.files.iter().map(|file| Deferred {
+        key: key_in(file.relation, Fork::FreeSpaceMap, 0),
+        blocks: file.map.file_pages(),
+        map: file.map.compact(),
+    });
+    let mut files: Vec<_> = holes.chain(maps).collect();
+    // This sort merges the two sorted lists in one pass.
+    files.sort_by_key(|file| file.key);
+    let deferred = SharedDeferred::create(&files, limits.map_blocks_max())?;
+    if plan.relations.len() <= FILES_AT_ONCE_MAX {
+        let _rights = FileRights::of(user).map_err(at(pgdata))?;
+        for file in files.iter().filter(|file| file.key.fork != FREE_SPACE_FORK) {
+            deferred.make(pgdata, &file.key).map_err(at(pgdata))?;
+        }
+    }
+    Ok(deferred)
 }
 
 /// The block map of this PGDATA. The page service has all blocks as of `begin` (X, or where a standby begins) and later
@@ -206,7 +234,7 @@ fn key_of(file: &RelationFile) -> FileKey {
     key_in(file.relation, file.fork, file.segment)
 }
 
-fn key_in(relation: RelFileLocator, fork: Fork, segment: u32) -> FileKey {
+pub(crate) fn key_in(relation: RelFileLocator, fork: Fork, segment: u32) -> FileKey {
     let RelFileLocator { tablespace, database, relation } = relation;
     FileKey { tablespace, database, relation, fork: fork as u32, segment }
 }

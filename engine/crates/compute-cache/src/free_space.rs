@@ -1,30 +1,32 @@
 //! Finds out which free-space maps of PGDATA have changed since the page service got them.
 //!
 //! No WAL describes them. PostgreSQL writes them at its checkpoints, so they are checked after each one and uploaded a few at a
-//! time. `backup::compact_free_space` says what is kept of a map. Knows nothing about how the maps reach the page service.
+//! time, in the parts of `pgformat::compact_free_space`. Knows nothing about how the maps reach the page service.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    fs, io,
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
-use backup::{compact_free_space, free_space_map_of};
-use compute_postgres::{FileRights, Stamp, User, stamp};
-use wal::crc32c;
-use wire::page::ADVISORY_BYTES_MAX;
+use backup::{FreeSpaceFiles, MapPart};
+use compute_postgres::{FileRights, SharedDeferred, Stamp, User, stamp};
+use pgformat::{compact_free_space, free_space_parts};
+use wal::{Fork, crc32c};
 
-/// Longest map that is kept: 8 MiB, for a relation of 32 GiB. Longer ones are left out completely.
-const FILE_BYTES_MAX: u64 = 8 << 20;
+use crate::cold_start::key_in;
+
 /// Bytes of maps after which a round ends. The agent reads them itself, and must also be able to react to a fence.
 const ROUND_BYTES: u64 = 4 << 20;
-/// Most maps of a round.
-const ROUND_FILES: usize = 256;
+/// What it costs to look at a map that has not changed, in such bytes: a round has at most 8,192 parts.
+const LOOK_BYTES: u64 = 512;
 
-/// A map whose present version the page service does not have.
+/// A part of a map whose present version the page service does not have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangedMap {
-    /// Path relative to PGDATA.
+    /// Its name in the page service.
     pub name: String,
     /// The map in compact form; empty if the page service should remove it.
     pub contents: Vec<u8>,
@@ -38,12 +40,12 @@ impl ChangedMap {
     }
 }
 
-/// The version of a map that the page service has.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The version of a part that the page service has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Known {
-    /// Stamp of the file from which it was made; `None` if the map must be uploaded again.
+    /// Stamp of the file from which it was made; `None` if the file has to be read.
     stamp: Option<Stamp>,
-    /// Checksum of its compact form; `None` if it was not computed.
+    /// Checksum of its compact form; `None` if the part must be uploaded again.
     checksum: Option<u32>,
 }
 
@@ -51,42 +53,43 @@ struct Known {
 pub struct FreeSpaceMaps {
     pgdata: PathBuf,
     user: Option<User>,
+    /// Tells which maps PostgreSQL has never opened. These have not changed, although their files are missing or empty.
+    deferred: SharedDeferred,
     /// Stamp of `pg_control` at the last check. Every checkpoint writes that file, after the maps.
     control: Option<Stamp>,
-    known: BTreeMap<String, Known>,
-    /// The maps that still have to be read, each once.
-    waiting: VecDeque<String>,
-    left_out: BTreeSet<String>,
+    known: BTreeMap<MapPart, Known>,
+    /// The parts that still have to be looked at.
+    waiting: VecDeque<MapPart>,
+    left_out_by_start: usize,
 }
 
 impl FreeSpaceMaps {
-    /// Creates the state for a PGDATA that was just made from the page service's files. `useless` are maps that the page service
-    /// keeps although nothing needs them. PostgreSQL runs as `user`.
+    /// Creates the state for a PGDATA that was just made with the page service's `maps`. PostgreSQL runs as `user`.
     ///
     /// # Errors
-    /// A directory cannot be read.
-    pub fn after_cold_start(pgdata: &Path, useless: &[String], user: Option<&User>) -> io::Result<Self> {
-        let mut maps = Self {
+    /// `pg_control` cannot be examined.
+    pub fn after_cold_start(
+        pgdata: &Path,
+        maps: &FreeSpaceFiles,
+        deferred: SharedDeferred,
+        user: Option<&User>,
+    ) -> io::Result<Self> {
+        let used = maps.parts.iter().map(|(part, checksum)| (*part, Known { stamp: None, checksum: Some(*checksum) }));
+        Ok(Self {
             pgdata: pgdata.to_owned(),
             user: user.cloned(),
+            deferred,
             control: stamp(&pgdata.join(CONTROL))?,
-            known: BTreeMap::new(),
-            waiting: useless.iter().cloned().collect(),
-            left_out: BTreeSet::new(),
-        };
-        let unknown = Known { stamp: None, checksum: None };
-        maps.known.extend(useless.iter().map(|name| (name.clone(), unknown)));
-        for name in maps.names()? {
-            let stamp = stamp(&maps.pgdata.join(&name))?;
-            maps.known.insert(name, Known { stamp, checksum: None });
-        }
-        Ok(maps)
+            known: used.chain(maps.useless.iter().map(|part| (*part, Known::default()))).collect(),
+            waiting: maps.useless.iter().copied().collect(),
+            left_out_by_start: maps.left_out,
+        })
     }
 
-    /// Marks all maps as not uploaded, because the page service may have lost them.
+    /// Marks the maps that PostgreSQL has opened as not uploaded, because the page service may have lost them.
     pub fn forget(&mut self) {
-        for known in self.known.values_mut() {
-            *known = Known { stamp: None, checksum: None };
+        for (_, known) in self.known.iter_mut().filter(|(part, _)| !is_untouched(&self.deferred, **part)) {
+            *known = Known::default();
         }
         self.control = None;
     }
@@ -106,28 +109,28 @@ impl FreeSpaceMaps {
         Ok(())
     }
 
-    /// Looks for maps that were changed or removed.
+    /// Lists the maps that may have been changed or removed.
     ///
     /// # Errors
     /// A directory cannot be read.
     pub fn scan(&mut self) -> io::Result<()> {
         let _rights = FileRights::of(self.user.as_ref())?;
-        let present: BTreeSet<String> = self.names()?.into_iter().collect();
-        self.left_out.retain(|name| present.contains(name));
-        let mut waiting: BTreeSet<String> =
-            self.known.keys().filter(|name| !present.contains(*name)).cloned().collect();
-        for name in present {
-            let current = stamp(&self.pgdata.join(&name))?;
-            let known = self.known.get(&name).and_then(|known| known.stamp);
-            if current.is_none() || current != known {
-                waiting.insert(name);
-            }
-        }
-        self.waiting = waiting.into_iter().collect();
+        let new = self.first_parts()?.into_iter().filter(|part| !self.known.contains_key(part));
+        let may_differ =
+            |(part, known): &(&MapPart, &Known)| known.checksum.is_none() || !is_untouched(&self.deferred, **part);
+        let old = self.known.iter().filter(may_differ).map(|(part, _)| *part);
+        // Parts that wait already keep their place. Otherwise frequent checkpoints would keep the last ones waiting for ever.
+        let waiting: BTreeSet<MapPart> = self.waiting.iter().copied().collect();
+        self.waiting.extend(new.chain(old).filter(|part| !waiting.contains(part)));
         Ok(())
     }
 
-    /// The next maps to upload; empty if none are left. They are not returned again before the next check.
+    /// Whether parts are left for [`FreeSpaceMaps::next_round`].
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// The changed ones among the next parts. They are not returned again before the next check.
     ///
     /// # Errors
     /// A file cannot be read.
@@ -135,104 +138,110 @@ impl FreeSpaceMaps {
         let _rights = FileRights::of(self.user.as_ref())?;
         let mut round = Vec::new();
         let mut bytes = 0;
-        while bytes < ROUND_BYTES && round.len() < ROUND_FILES {
-            let Some(name) = self.waiting.pop_front() else { break };
-            let (map, read) = self.changed(name)?;
-            bytes += read;
-            round.extend(map);
+        while bytes < ROUND_BYTES {
+            let Some(part) = self.waiting.pop_front() else { break };
+            round.extend(self.changed(part, &mut bytes)?);
         }
         Ok(round)
     }
 
-    /// Records that the page service has this version of the map.
+    /// Records that the page service has this version of the part.
     pub fn mark_uploaded(&mut self, map: &ChangedMap) {
-        if map.contents.is_empty() && map.stamp.is_none() {
-            self.known.remove(&map.name);
+        let Some(part) = MapPart::named(&map.name) else { return };
+        if map.stamp.is_none() {
+            self.known.remove(&part);
         } else {
-            let checksum = Some(crc32c(0, &map.contents));
-            self.known.insert(map.name.clone(), Known { stamp: map.stamp, checksum });
+            self.known.insert(part, Known { stamp: map.stamp, checksum: Some(crc32c(0, &map.contents)) });
         }
     }
 
-    /// Puts maps back that the page service did not take: a later round returns them.
-    pub fn requeue(&mut self, maps: impl IntoIterator<Item = String>) {
-        self.waiting.extend(maps);
+    /// Puts parts back that the page service did not take: a later round returns them.
+    pub fn requeue(&mut self, names: impl IntoIterator<Item = String>) {
+        self.waiting.extend(names.into_iter().filter_map(|name| MapPart::named(&name)));
     }
 
-    /// Number of maps that are too long for the page service.
+    /// Number of maps that this PostgreSQL did not get, for lack of memory or disk.
     pub fn left_out(&self) -> usize {
-        self.left_out.len()
+        self.left_out_by_start + self.deferred.table().maps_left_out() as usize
     }
 
-    /// The new version of a map, if the page service lacks it, and the number of bytes that were read.
-    fn changed(&mut self, name: String) -> io::Result<(Option<ChangedMap>, u64)> {
-        let path = self.pgdata.join(&name);
+    /// The new version of a part, if the page service lacks it. Adds the cost to `bytes`.
+    fn changed(&mut self, part: MapPart, bytes: &mut u64) -> io::Result<Option<ChangedMap>> {
+        *bytes += LOOK_BYTES;
+        let path = self.pgdata.join(part.path());
         // Read the stamp before the file: if the file changes meanwhile, the next check sees it.
         let stamp = stamp(&path)?;
-        let contents = match stamp {
-            Some(stamp) if stamp.bytes > FILE_BYTES_MAX => None,
-            Some(_) => match fs::read(&path) {
-                Ok(contents) => Some(contents),
-                // The relation is being dropped.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-                Err(error) => return Err(error),
-            },
-            None => None,
+        let file_bytes = stamp.map_or(0, |stamp| stamp.bytes);
+        let next = MapPart { number: part.number + 1, ..part };
+        if next.number < free_space_parts(file_bytes) && !self.known.contains_key(&next) {
+            self.waiting.push_front(next);
+        }
+        let known = self.known.get(&part).copied();
+        if stamp.is_some() && known.is_some_and(|known| known.stamp == stamp) {
+            return Ok(None);
+        }
+        let read = |file: File| {
+            compact_free_space(part.number, file_bytes, |buffer, offset| {
+                *bytes += buffer.len() as u64;
+                file.read_exact_at(buffer, offset)
+            })
         };
-        let read = contents.as_ref().map_or(0, |contents| contents.len() as u64);
-        let compact = contents.map_or_else(Vec::new, |contents| compact_free_space(&contents));
-        let is_too_long = stamp.is_some_and(|stamp| stamp.bytes > FILE_BYTES_MAX) || compact.len() > ADVISORY_BYTES_MAX;
-        let contents = if is_too_long { Vec::new() } else { compact };
-        if !is_too_long {
-            self.left_out.remove(&name);
-        } else if self.left_out.insert(name.clone()) {
-            tracing::info!(name, "a free-space map is too long for the page service: the next start is without it");
-        }
-        let checksum = crc32c(0, &contents);
-        match self.known.get_mut(&name) {
-            // The file was written again with the same contents.
-            Some(known) if known.checksum == Some(checksum) && stamp.is_some() => {
-                known.stamp = stamp;
-                Ok((None, read))
+        let contents = match File::open(&path).and_then(read) {
+            Ok(contents) => contents,
+            // The relation is being dropped, or was.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            // The relation is being truncated: look again.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                self.waiting.push_back(part);
+                return Ok(None);
             }
-            // The map was never uploaded, and has no free space to report.
-            None if contents.is_empty() => {
-                if stamp.is_some() {
-                    self.known.insert(name, Known { stamp, checksum: Some(checksum) });
-                }
-                Ok((None, read))
-            }
-            _ => Ok((Some(ChangedMap { name, contents, stamp }), read)),
+            Err(error) => return Err(error),
+        };
+        let checksum = Some(crc32c(0, &contents));
+        // A map for which the disk had no room is empty here. The next compute may have room for the stored one.
+        let was_stored = known.is_some_and(|known| known.stamp.is_none() && known.checksum.is_some());
+        if was_stored && stamp.is_some() && contents.is_empty() && self.deferred.table().maps_left_out() > 0 {
+            return Ok(None);
         }
+        // The file was written again with the same contents. Or the part was never uploaded, and has no free space to report.
+        if known.map_or(contents.is_empty(), |known| known.checksum == checksum && stamp.is_some()) {
+            if stamp.is_some() {
+                self.known.insert(part, Known { stamp, checksum });
+            }
+            return Ok(None);
+        }
+        Ok(Some(ChangedMap { name: part.name(), contents, stamp }))
     }
 
-    /// Paths of all maps except those of unlogged relations: these relations start empty on a new disk.
-    fn names(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
+    /// The first part of each map that PostgreSQL has opened, except those of unlogged relations: these start empty on a new disk.
+    fn first_parts(&self) -> io::Result<Vec<MapPart>> {
+        let mut parts = Vec::new();
         let mut directories = vec!["global".to_owned()];
-        for entry in entries(&self.pgdata.join("base"))? {
+        for entry in entries(&self.pgdata.join("base"), |_| true)? {
             directories.push(format!("base/{entry}"));
         }
         for directory in directories {
-            let entries = entries(&self.pgdata.join(&directory))?;
+            let entries =
+                entries(&self.pgdata.join(&directory), |name| name.ends_with("_fsm") || name.ends_with("_init"))?;
             let unlogged: BTreeSet<&str> = entries.iter().filter_map(|entry| entry.strip_suffix("_init")).collect();
-            for entry in &entries {
-                let path = format!("{directory}/{entry}");
-                let is_kept = entry.strip_suffix("_fsm").is_some_and(|relation| !unlogged.contains(relation));
-                if is_kept && free_space_map_of(&path).is_some() {
-                    names.push(path);
-                }
-            }
+            let is_kept = |entry: &&String| entry.strip_suffix("_fsm").is_some_and(|number| !unlogged.contains(number));
+            let found =
+                entries.iter().filter(is_kept).filter_map(|entry| MapPart::named(&format!("{directory}/{entry}")));
+            parts.extend(found.filter(|part| part.number == 0 && !is_untouched(&self.deferred, *part)));
         }
-        Ok(names)
+        Ok(parts)
     }
+}
+
+fn is_untouched(deferred: &SharedDeferred, part: MapPart) -> bool {
+    deferred.table().is_untouched(&key_in(part.relation, Fork::FreeSpaceMap, 0))
 }
 
 /// Every checkpoint writes this file.
 const CONTROL: &str = "global/pg_control";
 
-/// The names in a directory; none if it does not exist (a dropped database) or is no directory.
-fn entries(directory: &Path) -> io::Result<Vec<String>> {
+/// The wanted names in a directory; none if it does not exist (a dropped database) or is no directory.
+fn entries(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
     let found = match fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(Vec::new());
@@ -242,18 +251,28 @@ fn entries(directory: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in found {
         // PostgreSQL's names are ASCII; other files do not belong to it.
-        names.extend(entry?.file_name().into_string());
+        names.extend(entry?.file_name().into_string().ok().filter(|name| is_wanted(name)));
     }
     Ok(names)
 }
 
 #[cfg(test)]
 mod tests {
+    use vfs_abi::deferred::Deferred;
+
     use super::*;
 
     /// A map in which block 5 has free space of this `category`.
     fn map(category: u8) -> Vec<u8> {
-        backup::expand_free_space(&[1, 11, 0, 2, category], 10).expect("valid")
+        pgformat::expand_free_space(&compact(category))
+    }
+
+    fn compact(category: u8) -> [u8; 5] {
+        [1, 11, 0, 2, category]
+    }
+
+    fn part(name: &str) -> MapPart {
+        MapPart::named(name).expect("a map")
     }
 
     struct Directory(PathBuf);
@@ -271,6 +290,24 @@ mod tests {
 
         fn write(&self, name: &str, contents: &[u8]) {
             fs::write(self.0.join(name), contents).expect("written");
+        }
+
+        /// The state after a start with these maps, none of which is opened yet.
+        fn maps(&self, stored: &[(&str, u8)], useless: &[&str]) -> FreeSpaceMaps {
+            let parts = stored.iter().map(|(name, category)| (part(name), crc32c(0, &compact(*category)))).collect();
+            let files =
+                FreeSpaceFiles { parts, useless: useless.iter().copied().map(part).collect(), ..Default::default() };
+            let key = |name| key_in(part(name).relation, Fork::FreeSpaceMap, 0);
+            let deferred: Vec<_> =
+                stored.iter().map(|(name, _)| Deferred { key: key(*name), blocks: 3, map: &[] }).collect();
+            let deferred = SharedDeferred::create(&deferred, 0).expect("memory");
+            FreeSpaceMaps::after_cold_start(&self.0, &files, deferred, None).expect("read")
+        }
+
+        /// Simulates the first use of a stored map.
+        fn open(&self, maps: &FreeSpaceMaps, name: &str, category: u8) {
+            maps.deferred.make(&self.0, &key_in(part(name).relation, Fork::FreeSpaceMap, 0)).expect("created");
+            self.write(name, &map(category));
         }
 
         /// Simulates a checkpoint, which changes `pg_control`. The file grows each time, since file systems may have coarse
@@ -291,23 +328,22 @@ mod tests {
     /// Uploads all rounds that are left.
     fn upload_files(maps: &mut FreeSpaceMaps) -> Vec<(String, bool)> {
         let mut handed_in = Vec::new();
-        loop {
-            let round = maps.next_round().expect("read");
-            if round.is_empty() {
-                return handed_in;
-            }
-            for map in round {
+        while maps.has_waiting() {
+            for map in maps.next_round().expect("read") {
                 maps.mark_uploaded(&map);
                 handed_in.push((map.name, !map.contents.is_empty()));
             }
         }
+        handed_in.sort();
+        handed_in
     }
 
     #[test]
     fn maps_follow_checkpoints_and_dropped_relations() {
         let pgdata = Directory::new("free-space-maps");
-        pgdata.write("base/5/1_fsm", &map(7));
-        let mut maps = FreeSpaceMaps::after_cold_start(&pgdata.0, &[], None).expect("read");
+        // The second map is never opened, and so never handed in or removed.
+        let mut maps = pgdata.maps(&[("base/5/1_fsm", 7), ("base/5/8_fsm", 7)], &[]);
+        pgdata.open(&maps, "base/5/1_fsm", 7);
         pgdata.write("base/5/2_fsm", &map(8));
         pgdata.write("global/3_fsm", &map(9));
         pgdata.write("base/5/4_fsm", &map(0));
@@ -345,37 +381,43 @@ mod tests {
     #[test]
     fn useless_maps_are_removed_at_once() {
         let pgdata = Directory::new("free-space-useless");
-        let mut maps = FreeSpaceMaps::after_cold_start(&pgdata.0, &["base/5/9_fsm".to_owned()], None).expect("read");
+        let mut maps = pgdata.maps(&[], &["base/5/9_fsm"]);
         assert_eq!(vec![("base/5/9_fsm".to_owned(), false)], upload_files(&mut maps));
     }
 
+    /// Regression: the map of a table above 32 GiB was removed from the page service.
     #[test]
-    fn map_that_became_too_long_is_removed_and_counted() {
+    fn only_the_changed_parts_of_a_long_map_are_handed_in() {
         let pgdata = Directory::new("free-space-long");
-        let mut maps = FreeSpaceMaps::after_cold_start(&pgdata.0, &[], None).expect("read");
+        let mut maps = pgdata.maps(&[], &[]);
         pgdata.write("base/5/2_fsm", &map(8));
-        maps.scan().expect("read");
-        assert_eq!(1, upload_files(&mut maps).len());
         let file = fs::OpenOptions::new().write(true).open(pgdata.0.join("base/5/2_fsm")).expect("opened");
-        file.set_len(FILE_BYTES_MAX + 8192).expect("longer");
-        maps.scan().expect("read");
-        assert_eq!(vec![("base/5/2_fsm".to_owned(), false)], upload_files(&mut maps));
-        assert_eq!(1, maps.left_out());
-        fs::remove_file(pgdata.0.join("base/5/2_fsm")).expect("removed");
-        maps.scan().expect("read");
-        assert_eq!(0, maps.left_out());
+        let mut change = |page: u64, category: u8| {
+            file.write_all_at(&map(category)[2 * 8192..], page * 8192).expect("written");
+            file.set_len((page + 1) * 8192).expect("cut");
+            maps.scan().expect("read");
+            upload_files(&mut maps)
+        };
+        let parts = |parts: &[(&str, bool)]| -> Vec<_> {
+            parts.iter().map(|(part, has_room)| (format!("base/5/{part}_fsm"), *has_room)).collect()
+        };
+        assert_eq!(parts(&[("2.2", true), ("2", true)]), change(2500, 9));
+        assert_eq!(parts(&[("2.3", true)]), change(3500, 9));
+        assert_eq!(parts(&[("2.1", true), ("2.2", false), ("2.3", false)]), change(1500, 9));
     }
 
     #[test]
-    fn rounds_are_bounded() {
+    fn rounds_are_bounded_and_reach_every_map_despite_checkpoints() {
         let pgdata = Directory::new("free-space-rounds");
-        let mut maps = FreeSpaceMaps::after_cold_start(&pgdata.0, &[], None).expect("read");
-        for relation in 1..=ROUND_FILES + 10 {
-            pgdata.write(&format!("base/5/{relation}_fsm"), &map(8));
+        let mut maps = pgdata.maps(&[], &[]);
+        (1..=1000).for_each(|relation| pgdata.write(&format!("base/5/{relation}_fsm"), &map(8)));
+        let mut seen = BTreeSet::new();
+        for _ in 0..2 {
+            maps.scan().expect("read");
+            let round = maps.next_round().expect("read");
+            assert!((500..1000).contains(&round.len()), "{}", round.len());
+            seen.extend(round.into_iter().map(|map| map.name));
         }
-        maps.scan().expect("read");
-        let (first, second) = (maps.next_round().expect("read"), maps.next_round().expect("read"));
-        assert!(first.len() <= ROUND_FILES && first.len() > 100);
-        assert_eq!(ROUND_FILES + 10, first.len() + second.len() + upload_files(&mut maps).len());
+        assert_eq!(1000, seen.len());
     }
 }

@@ -41,7 +41,7 @@ pub use crate::{
         CacheSetup,
         files::{available_bytes, disk_bytes},
     },
-    cold_start::{ColdStartError, draft_path, initial_block_map, write_pgdata},
+    cold_start::{ColdStartError, defer_files, draft_path, initial_block_map, write_pgdata},
     free_space::{ChangedMap, FreeSpaceMaps},
     hot_blocks::{HOT_BLOCKS_FILE, HotBlocks},
     limits::{CacheLimits, DropWrites, Evict, LagLimits},

@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use vfs_abi::blocks::BLOCK_BYTES;
+
+/// The disk's budget for small files has this much room for free-space maps: those of 2,700 small tables, or of 256 GiB.
+const MAP_BYTES_BESIDE_CACHE: u64 = 64 << 20;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -52,5 +57,19 @@ pub struct LagLimits {
 impl Default for LagLimits {
     fn default() -> Self {
         Self { ingest_lag_bytes: 256 << 20, durable_lag_bytes: 4 << 30 }
+    }
+}
+
+impl CacheLimits {
+    /// The blocks of the disk that restored free-space maps may take. They are never evicted, so they leave half of the cache.
+    pub fn map_blocks_max(&self) -> u32 {
+        let bytes = if self.cache_bytes == 0 { u64::MAX } else { MAP_BYTES_BESIDE_CACHE + self.cache_bytes / 2 };
+        u32::try_from(bytes / BLOCK_BYTES).unwrap_or(u32::MAX)
+    }
+
+    /// What restored free-space maps of this many blocks leave of `cache_bytes`.
+    pub fn bytes_beside_maps(&self, map_blocks: u32) -> u64 {
+        let taken = (u64::from(map_blocks) * BLOCK_BYTES).saturating_sub(MAP_BYTES_BESIDE_CACHE);
+        self.cache_bytes - taken.min(self.cache_bytes / 2)
     }
 }

@@ -51,8 +51,8 @@ const SLOTS_LIMIT: Duration = Duration::from_secs(5);
 /// Most reads in progress for one [`PagesCommand::Read`].
 const READS_AT_ONCE: usize = 64;
 /// Most free-space maps that are uploaded at the same time.
-const MAPS_AT_ONCE: usize = 16;
-/// Longest time for uploading files.
+const MAPS_AT_ONCE: usize = 64;
+/// Longest time for uploading a file, or a round of free-space maps.
 const UPLOAD_LIMIT: Duration = Duration::from_secs(5);
 
 /// A command from the agent to the pages thread.
@@ -535,11 +535,10 @@ async fn upload_newest(client: &PageClient, attempt_files: &AttemptFiles, name: 
 }
 
 async fn upload_files(client: &PageClient, attempt_files: &AttemptFiles, files: Vec<ChangedFile>) -> UploadedFiles {
-    let deadline = now().after(UPLOAD_LIMIT);
     let mut taken = Vec::new();
     for file in files {
         attempt_files.files.borrow_mut().insert(file.name, file.contents.clone());
-        match client.put_advisory(file.name, &file.contents, deadline).await {
+        match client.put_advisory(file.name, &file.contents, now().after(UPLOAD_LIMIT)).await {
             Ok(_) => taken.push(file),
             Err(error) => return (taken, Some(error.to_string())),
         }

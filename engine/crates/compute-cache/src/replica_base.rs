@@ -5,9 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use backup::{
-    CheckpointRecord, CheckpointRecordError, Contents, LastCheckpoint, PlanError, RelationPages, is_free_space_map,
-};
+use backup::{CheckpointRecord, CheckpointRecordError, Contents, LastCheckpoint, MapPart, PlanError, RelationPages};
 use compute_proposer::{Greeting, TailError, fetch_tail};
 use driver::now;
 use futures_util::{TryFutureExt, future::try_join3};
@@ -101,6 +99,7 @@ pub async fn replica_base(
 ) -> Result<ReplicaBase, ReplicaBaseError> {
     let deadline = now().after(BASE_BACKUP_LIMIT);
     let newest = client.metadata_without_slrus(NEWEST, deadline).await?;
+    let is_free_space_map = |value: &_| MapPart::of_value(value).is_some();
     let (newest_maps, newest): (Vec<_>, Vec<_>) = newest.values.into_iter().partition(is_free_space_map);
     let place = LastCheckpoint::of(newest)?;
     // An import ends with a clean stop. Its checkpoint record lies before the log, and before everything that shards have.

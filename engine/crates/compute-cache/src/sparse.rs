@@ -1,4 +1,4 @@
-//! Creates many empty files of given lengths quickly: the relation files of a cold start.
+//! Creates many empty files of given lengths quickly: the files of SLRUs in a cold start.
 //!
 //! Knows nothing about the contents of the files.
 

@@ -6,7 +6,7 @@ use std::{
     io,
     os::fd::{AsRawFd, OwnedFd, RawFd},
     ptr::NonNull,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use driver::EventFd;
@@ -16,7 +16,7 @@ use vfs_abi::{
     transit::Transit,
 };
 
-use crate::descriptor::owned;
+use crate::{deferred_files::SharedDeferred, descriptor::owned};
 
 /// The block map of one run of PostgreSQL. Cheap to clone; may go to other threads.
 #[derive(Clone)]
@@ -27,6 +27,7 @@ struct Inner {
     layout: Layout,
     file: OwnedFd,
     doorbell: EventFd,
+    deferred: OnceLock<SharedDeferred>,
 }
 
 // SAFETY: the memory holds atomics only, and lives until the last owner drops it.
@@ -80,7 +81,7 @@ impl SharedBlocks {
         // SAFETY: the mapping that was just made.
         unsafe { libc::madvise(memory, bytes(layout), libc::MADV_DONTDUMP) };
         let memory = NonNull::new(memory.cast()).ok_or_else(|| io::Error::other("mmap gave address 0"))?;
-        Ok(Self(Arc::new(Inner { memory, layout, file, doorbell })))
+        Ok(Self(Arc::new(Inner { memory, layout, file, doorbell, deferred: OnceLock::new() })))
     }
 
     pub fn map(&self) -> BlockMap<'_> {
@@ -116,9 +117,20 @@ impl SharedBlocks {
         &self.0.doorbell
     }
 
+    /// Adds the table of the files that are not on the disk yet. Only the first call counts.
+    pub fn defer(&self, files: SharedDeferred) {
+        self.0.deferred.get_or_init(|| files);
+    }
+
+    /// `None` if all files of the map are on the disk.
+    pub fn deferred(&self) -> Option<&SharedDeferred> {
+        self.0.deferred.get()
+    }
+
     /// The descriptors that PostgreSQL must inherit, with the environment variables that name them.
-    pub fn inherited(&self) -> [(&'static str, RawFd); 2] {
-        [(ENV_BLOCKS, self.0.file.as_raw_fd()), (ENV_BLOCKS_DOORBELL, self.0.doorbell.as_raw_fd())]
+    pub fn inherited(&self) -> Vec<(&'static str, RawFd)> {
+        let own = [(ENV_BLOCKS, self.0.file.as_raw_fd()), (ENV_BLOCKS_DOORBELL, self.0.doorbell.as_raw_fd())];
+        own.into_iter().chain(self.deferred().map(SharedDeferred::inherited)).collect()
     }
 }
 

@@ -11,7 +11,8 @@
 //! Read in this order:
 //!
 //! 1. Processes: `postgres.rs` (the agent's end), `isolation.rs` (`compute-init`, the parent of the postmaster).
-//! 2. Shared memory: `area.rs` (WAL positions and the lease), `block_map.rs` (which blocks are on the local disk).
+//! 2. Shared memory: `area.rs` (WAL positions and the lease), `block_map.rs` (which blocks are on the local disk),
+//!    `deferred_files.rs` (which files are).
 //! 3. Settings: `settings.rs`, `standby_settings.rs`, `program.rs`.
 //! 4. Files: `data_dir.rs`, then `recovery.rs` and `restore.rs` (PGDATA from a base backup).
 //! 5. SQL: `session.rs` and `session_settings.rs`, then `local_standby.rs`, `activity.rs` and `sql_metrics.rs`.
@@ -22,6 +23,7 @@ mod base;
 mod block_map;
 pub mod contained;
 mod data_dir;
+mod deferred_files;
 mod descriptor;
 pub mod drained_slots;
 pub mod exit_reason;
@@ -57,6 +59,7 @@ pub use crate::{
     base::{Base, BaseError, inspect_base, segment_path},
     block_map::{Futex, SharedBlocks},
     data_dir::{CleanMark, DataDir, DataDirError},
+    deferred_files::SharedDeferred,
     file_rights::FileRights,
     isolation::{Isolation, IsolationChoice, dynamic_shared_memory_type, init_main, isolation_name},
     local_standby::{LocalStandby, LocalStandbyError},

@@ -39,7 +39,7 @@ pub struct Metrics {
     pub files_kept: Counter,
     /// Free-space maps that the page service has taken.
     pub maps_handed_in: Counter,
-    /// Free-space maps that are too long for the page service.
+    /// Free-space maps that this compute had no room for.
     pub maps_left_out: Gauge,
     /// Blocks in the last list of hot blocks that the page service has taken.
     pub hot_blocks_listed: Gauge,
@@ -85,7 +85,7 @@ impl Metrics {
         registry.register("configuration_files_kept", kept, metrics.files_kept.clone());
         let handed_in = "Free-space maps that the page service took";
         registry.register("free_space_maps_handed_in", handed_in, metrics.maps_handed_in.clone());
-        let left_out = "Free-space maps that are too long for the page service";
+        let left_out = "Free-space maps that this compute had no room for";
         registry.register("free_space_maps_left_out", left_out, metrics.maps_left_out.clone());
         let listed = "Blocks in the last list of hot blocks that the page service took";
         registry.register("hot_blocks_listed", listed, metrics.hot_blocks_listed.clone());

@@ -304,9 +304,12 @@ async fn load_ingest(owner: &Owner, mut spare_blocks: u64) -> Result<(), StartEr
             _ => until_read(owner, || owner.lookup.keys_at(lsn, wanted, true)).await?,
         };
         let keys = keys.unwrap_or_default();
+        // Ingest does not look at advisory files, and there is a free-space map for each table.
+        let is_needed =
+            |key: &&layers::Key| !matches!(key.kind(), Ok(KeyKind::Metadata(layers::Metadata::Advisory(_))));
         for some in keys.chunks(VALUES_AT_A_TIME) {
             owner.lookup.prefetch_scattered(some, lsn, &mut spare_blocks).await;
-            let loads = some.iter().map(|key| async {
+            let loads = some.iter().filter(is_needed).map(|key| async {
                 let value = until_read(owner, || owner.lookup.value(*key, lsn)).await?;
                 // The lost layer may hold changes of the length up to its end.
                 let lost = match &value {

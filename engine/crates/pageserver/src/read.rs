@@ -41,6 +41,8 @@ const RUN_BLOCKS_MAX: usize = 64;
 
 /// Number of keys that are read before other tasks of the core get their turn.
 const KEYS_PER_TURN: usize = 64;
+/// A block with this many of those values is read before them. That costs the other values a round trip.
+const SHARERS_MIN: usize = 16;
 
 /// Number of indexes that are loaded at once. All together may exceed their memory.
 pub const INDEXES_AT_A_TIME: usize = 16;
@@ -509,9 +511,17 @@ impl Lookup {
     pub async fn values_of(&self, keys: &[Key], lsn: Lsn) -> Result<Vec<(Key, Vec<u8>)>, ReadFault> {
         let mut values = Vec::new();
         for some in keys.chunks(KEYS_PER_TURN) {
-            let reads = some.iter().map(|key| self.value(*key, lsn));
-            for (key, value) in some.iter().zip(futures_util::future::join_all(reads).await) {
-                match value? {
+            let in_memory = |key: &Key| self.find_in_memory(*key, lsn, Lsn::INVALID);
+            let found = match some.iter().map(in_memory).collect() {
+                Some(found) => found,
+                None => {
+                    self.load_blocks(some, lsn).await;
+                    let reads = some.iter().map(|key| self.find(*key, lsn, Lsn::INVALID));
+                    futures_util::future::join_all(reads).await.into_iter().collect::<Result<Vec<_>, _>>()?
+                }
+            };
+            for (key, found) in some.iter().zip(found) {
+                match rebuild(*key, found.values()).map_err(|error| self.poisoned(error))? {
                     Rebuilt::Bytes(bytes) => values.push((*key, bytes)),
                     Rebuilt::Page(page) => values.push((*key, page.0.to_vec())),
                     Rebuilt::Absent => {}
@@ -520,6 +530,23 @@ impl Lookup {
             driver::yield_now().await;
         }
         Ok(values)
+    }
+
+    /// Loads the blocks that several of `keys` share. Small values, such as free-space maps, would each read their block again.
+    async fn load_blocks(&self, keys: &[Key], lsn: Lsn) {
+        let mut wanted = Vec::new();
+        self.blocks_not_in_memory(keys, lsn, Lsn::INVALID, &HeldIndexes::default(), &mut wanted);
+        wanted.sort_unstable();
+        let shared = wanted.chunk_by(|one, other| one == other).filter(|same| same.len() >= SHARERS_MIN);
+        let reads = shared.map(async |same| {
+            let (layer, number) = same[0];
+            let index = self.state.borrow().indexes().get(layer);
+            if let Some(index) = index {
+                // The reads of the keys run into an error again, and return it.
+                let _block = self.files.read_block(layer, &index, number).await;
+            }
+        });
+        futures_util::future::join_all(reads).await;
     }
 }
 

@@ -1,4 +1,5 @@
-//! Files of PostgreSQL that are not WAL: `pg_control`, timeline history files, the names of WAL segments, and page checksums.
+//! Files of PostgreSQL that are not WAL: `pg_control`, timeline history files, free-space maps, the names of WAL segments,
+//! and page checksums.
 //!
 //! It promises to read and write the same bytes as PostgreSQL. Pure: bytes in, bytes out; it may not touch paths or disks. The
 //! layout is that of a little-endian PostgreSQL (x86-64, aarch64). Read next: `control.rs`.
@@ -12,7 +13,6 @@ mod catalog;
 mod checkpoint;
 mod control;
 mod history;
-mod page_checksum;
 pub mod sample;
 mod segment_name;
 
@@ -23,5 +23,5 @@ pub use history::{
     HISTORY_FILE_BYTES_MAX, HistoryEntry, HistoryError, HistoryFault, HistoryFile, child_history_file,
     history_file_name, newest_ancestors, parse_history_file_name,
 };
-pub use page_checksum::{PAGE_BYTES, is_new_page, is_page_sound, page_checksum, set_page_checksum};
+pub use pgpage::*;
 pub use segment_name::{parse_segment_file_name, segment_file_name};

@@ -6,7 +6,7 @@ use alloc::{string::String, vec::Vec};
 use layers::{Key, Metadata};
 use wal::crc32c;
 
-/// Longest file that is kept: 8 MiB, far above what the statistics of many tables take. Longer files are refused.
+/// Longest file that is kept: 8 MiB. Longer files are refused, so computes divide statistics and free-space maps into parts.
 pub const ADVISORY_BYTES_MAX: usize = 8 << 20;
 
 /// A file, stored as the value under [`Advisory::key`]: `name length u16, name, contents`.
@@ -88,10 +88,17 @@ impl Advisory {
     /// # Errors
     /// The value is damaged.
     pub fn from_bytes(value: &[u8]) -> Result<Advisory, AdvisoryError> {
+        let name = Advisory::name_in(value)?;
+        Ok(Advisory { name: String::from(name), contents: Vec::from(&value[2 + name.len()..]) })
+    }
+
+    /// Decodes only the name.
+    ///
+    /// # Errors
+    /// The value is damaged.
+    pub fn name_in(value: &[u8]) -> Result<&str, AdvisoryError> {
         let (length, rest) = value.split_first_chunk::<2>().ok_or(AdvisoryError::Damaged)?;
-        let length = usize::from(u16::from_le_bytes(*length));
-        let (name, contents) = rest.split_at_checked(length).ok_or(AdvisoryError::Damaged)?;
-        let name = core::str::from_utf8(name).map_err(|_| AdvisoryError::Damaged)?;
-        Ok(Advisory { name: String::from(name), contents: Vec::from(contents) })
+        let name = rest.get(..usize::from(u16::from_le_bytes(*length))).ok_or(AdvisoryError::Damaged)?;
+        core::str::from_utf8(name).map_err(|_| AdvisoryError::Damaged)
     }
 }

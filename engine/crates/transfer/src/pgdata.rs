@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The only one of [`FILES_OUTSIDE_WAL`] that can be too large.
-pub(crate) const STATISTICS: &str = "pg_stat/pgstat.stat";
+pub(crate) const STATISTICS: backup::StatisticsFile = backup::STATISTICS_FILES[0];
 /// A checkpoint record has 120 bytes. It may contain a page header and a segment header.
 const CHECKPOINT_RECORD_BYTES_MAX: u64 = 120 + 24 + 40;
 
@@ -170,14 +170,29 @@ fn left_out(directory: &Path, disabled_settings: &[String]) -> Result<Vec<String
     if let count @ 1.. = filled_unlogged_relations(directory)? {
         left_out.push(format!("the contents of unlogged tables, indexes and sequences ({count}): they begin empty"));
     }
-    if fs::metadata(directory.join(STATISTICS)).is_ok_and(|file| file.len() > shard::ADVISORY_BYTES_MAX as u64) {
-        left_out.push(format!("{STATISTICS}: it is too large; run ANALYZE in each database afterwards"));
+    if packed_statistics(directory)?.is_none() {
+        left_out.push(format!("{}: it is too large; run ANALYZE in each database afterwards", STATISTICS.path()));
     }
     let others: Vec<_> = names(directory)?.into_iter().filter(|name| is_other_file(directory, name)).collect();
     if !others.is_empty() {
         left_out.push(format!("files that are not PostgreSQL's own ({}): settings may name them", others.join(", ")));
     }
     Ok(left_out)
+}
+
+/// Advisory files, by name.
+type Parts = Vec<(&'static str, Vec<u8>)>;
+
+/// The advisory files with the statistics, if there are any; `None` if they are too large.
+///
+/// # Errors
+/// The file cannot be read.
+pub(crate) fn packed_statistics(directory: &Path) -> Result<Option<Parts>, PgDataError> {
+    let path = directory.join(STATISTICS.path());
+    if fs::metadata(&path).is_ok_and(|file| file.len() > backup::StatisticsFile::BYTES_MAX as u64) {
+        return Ok(None);
+    }
+    Ok(read_if_there(&path)?.map_or(Some(Vec::new()), |contents| STATISTICS.pack(contents)))
 }
 
 /// Whether an entry of the data directory is a file that is not imported, although it is not just a leftover of the last server

@@ -209,19 +209,17 @@ fn compare_plan(
     for directory in &plan.contents.directories {
         assert!(data.join(directory).is_dir(), "{directory}");
     }
-    let (mut seen, mut maps) = (0, 0);
+    let read = |path: &str| fs::read(data.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
     for file in &plan.contents.files {
-        let theirs = fs::read(data.join(&file.path)).unwrap_or_else(|error| panic!("{}: {error}", file.path));
-        if file.path.ends_with("_fsm") {
-            // A free-space map is rebuilt from its leaf pages, and is no longer than its relation needs.
-            let ours = backup::compact_free_space(&file.contents);
-            let expanded = backup::expand_free_space(&backup::compact_free_space(&theirs), u32::MAX).unwrap();
-            assert!(!ours.is_empty() && file.contents.len() <= expanded.len(), "{}", file.path);
-            maps += usize::from(ours == backup::compact_free_space(&theirs));
-        } else {
-            assert!(theirs == file.contents, "{}", file.path);
-            seen += 1;
-        }
+        assert!(read(&file.path) == file.contents, "{}", file.path);
+    }
+    let (seen, mut maps) = (plan.contents.files.len(), 0);
+    for file in &plan.contents.maps.files {
+        // A free-space map is rebuilt from its leaves, and is no longer than its relation needs. The first leaf's slots end page 2.
+        let (ours, theirs) = (pgformat::expand_free_space(file.map.compact()), read(&file.path()));
+        assert!(ours.len() <= theirs.len(), "{}", file.path());
+        let slots = 3 * 8192 - 4069..3 * 8192;
+        maps += usize::from(ours[slots.clone()] == theirs[slots]);
     }
     assert!(seen > 10 && maps > 10, "{seen} files, {maps} maps");
     for part in ["pg_twophase/", "pg_commit_ts/", "pg_xact/", "pg_multixact/offsets/", "pg_logical/replorigin"] {

@@ -15,6 +15,7 @@ pub mod blocks;
 pub mod brake;
 pub mod budgets;
 pub mod buffer_sample;
+pub mod deferred;
 pub mod handover;
 pub mod majors;
 pub mod slots;

@@ -55,6 +55,11 @@ impl Errors {
         }
     }
 
+    /// Whether an error of this process would have a context now.
+    pub fn has_context(&self) -> bool {
+        !self.callbacks.load(Relaxed).is_null()
+    }
+
     /// Adds `reason` to the next report of this process. For a call that fails now and for which its caller raises an error.
     /// `reason` is ASCII and ends at a zero byte or after [`FAILURE_BYTES_MAX`] bytes.
     ///

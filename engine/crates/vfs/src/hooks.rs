@@ -7,7 +7,7 @@
 
 use crate::{
     backend::Call,
-    bulk_writer,
+    bulk_writer, deferred,
     fd_table::{self, Entry},
     futex::{self, KeepErrno, set_errno},
     guard, handover, lease, mirror_session, names,
@@ -24,7 +24,10 @@ use core::{
     ptr::NonNull,
 };
 use libc::{epoll_event, iovec, mode_t, off_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
-use vfs_abi::blocks::{BLOCK_BYTES, FileKey, FileRef};
+use vfs_abi::{
+    blocks::{BLOCK_BYTES, FileKey, FileRef},
+    deferred::Need,
+};
 
 pub fn fail<T: From<i8>>(errno: c_int) -> T {
     set_errno(errno);
@@ -73,7 +76,8 @@ pub unsafe fn opened(fd: c_int, path: *const c_char, flags: c_int) -> c_int {
 pub unsafe extern "C" fn openat(directory: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     // SAFETY: the caller's arguments.
     unsafe {
-        if let Some(errno) = guard::refusal(directory, path, flags) {
+        let unmade = deferred::prepare(directory, path, Need::Contents).err();
+        if let Some(errno) = unmade.or_else(|| guard::refusal(directory, path, flags)) {
             return fail(errno);
         }
         let text = if directory == libc::AT_FDCWD { path } else { c"".as_ptr() };
@@ -431,6 +435,11 @@ unsafe extern "C" fn posix_fallocate(fd: c_int, offset: off_t, length: off_t) ->
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn truncate(path: *const c_char, length: off_t) -> c_int {
+    let need = if length == 0 { Need::Discard } else { Need::Contents };
+    // SAFETY: the caller's C string.
+    if let Err(errno) = unsafe { deferred::prepare(libc::AT_FDCWD, path, need) } {
+        return fail(errno);
+    }
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::truncate(path, length) };
     // SAFETY: the caller's C string.
@@ -449,6 +458,10 @@ unsafe extern "C" fn truncate64(path: *const c_char, length: off_t) -> c_int {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
+    // SAFETY: the caller's C string.
+    if let Err(errno) = unsafe { deferred::prepare(libc::AT_FDCWD, path, Need::Discard) } {
+        return fail(errno);
+    }
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::unlink(path) };
     // SAFETY: the caller's C string.

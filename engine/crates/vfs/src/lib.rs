@@ -24,6 +24,8 @@
 mod activity;
 pub mod backend;
 mod bulk_writer;
+#[cfg(not(test))]
+mod deferred;
 mod detail;
 #[cfg(not(test))]
 mod detours;

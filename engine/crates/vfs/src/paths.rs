@@ -1,6 +1,6 @@
 //! Classifies the paths that PostgreSQL opens: WAL segment, relation file, or other. Pure; knows nothing about descriptors.
 
-use vfs_abi::{blocks::FileKey, slru};
+use vfs_abi::{blocks::FileKey, deferred::FREE_SPACE_FORK, slru};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathKind {
@@ -47,7 +47,11 @@ pub fn classify(path: &[u8], pgdata: &[u8]) -> PathKind {
     if let Some((timeline, high, low)) = rest.strip_prefix(b"pg_wal/").and_then(segment_name) {
         return PathKind::WalSegment { timeline, high, low };
     }
-    relation_file(rest).or_else(|| slru_file(rest)).map_or(PathKind::Inside, PathKind::Relation)
+    // The free-space map is always local, like all files that `fork_file` does not know.
+    fork_file(rest)
+        .filter(|key| key.fork != FREE_SPACE_FORK)
+        .or_else(|| slru_file(rest))
+        .map_or(PathKind::Inside, PathKind::Relation)
 }
 
 /// `pg_default` and `pg_global` (`DEFAULTTABLESPACE_OID`, `GLOBALTABLESPACE_OID`, pg_tablespace.dat).
@@ -56,18 +60,25 @@ const GLOBAL_TABLESPACE: u32 = 1664;
 
 /// Parses `base/DATABASE/RELATION[_FORK][.SEGMENT]` and `global/RELATION[_FORK][.SEGMENT]` (`GetRelationPath`, relpath.c).
 ///
-/// `None` for files that are always local: the free-space map, temporary relations (`tBACKEND_RELATION`), and everything in a
-/// tablespace within PGDATA.
-fn relation_file(path: &[u8]) -> Option<FileKey> {
-    let (tablespace, database, name) = if let Some(name) = path.strip_prefix(b"global/") {
-        (GLOBAL_TABLESPACE, 0, name)
-    } else {
-        let rest = path.strip_prefix(b"base/")?;
-        let slash = rest.iter().position(|byte| *byte == b'/')?;
-        (DEFAULT_TABLESPACE, decimal(&rest[..slash])?, &rest[slash + 1..])
-    };
+/// `None` for temporary relations (`tBACKEND_RELATION`), and for everything in a tablespace within PGDATA.
+pub fn fork_file(path: &[u8]) -> Option<FileKey> {
+    let slash = path.iter().rposition(|byte| *byte == b'/')?;
+    fork_file_in(database_directory(&path[..slash])?, &path[slash + 1..])
+}
+
+/// Parses `base/DATABASE`, and `global` as database 0.
+pub fn database_directory(path: &[u8]) -> Option<u32> {
+    match path {
+        b"global" => Some(0),
+        _ => decimal(path.strip_prefix(b"base/")?).filter(|database| *database != 0),
+    }
+}
+
+/// Parses the name of a file in a database's directory.
+pub fn fork_file_in(database: u32, name: &[u8]) -> Option<FileKey> {
+    let tablespace = if database == 0 { GLOBAL_TABLESPACE } else { DEFAULT_TABLESPACE };
     let (name, segment) = match name.iter().position(|byte| *byte == b'.') {
-        Some(dot) => (&name[..dot], decimal(&name[dot + 1..])?),
+        Some(dot) => (&name[..dot], decimal(&name[dot + 1..]).filter(|segment| *segment != 0)?),
         None => (name, 0),
     };
     let (relation, fork) = match name.iter().position(|byte| *byte == b'_') {
@@ -86,9 +97,10 @@ fn slru_file(path: &[u8]) -> Option<FileKey> {
     })
 }
 
-/// `ForkNumber` (relpath.h) of a tracked fork.
+/// `ForkNumber` (relpath.h).
 fn fork_number(name: &[u8]) -> Option<u32> {
     match name {
+        b"fsm" => Some(FREE_SPACE_FORK),
         b"vm" => Some(2),
         b"init" => Some(3),
         _ => None,

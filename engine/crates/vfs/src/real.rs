@@ -5,7 +5,7 @@ use core::{
     ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void},
     sync::atomic::{AtomicPtr, Ordering::Relaxed},
 };
-use libc::{FILE, epoll_event, iovec, mode_t, off_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
+use libc::{DIR, FILE, epoll_event, iovec, mode_t, off_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
 
 struct Real {
     name: &'static CStr,
@@ -80,6 +80,8 @@ real_functions! {
     POSIX_FALLOCATE posix_fallocate(fd: c_int, offset: off_t, length: off_t) -> c_int;
     TRUNCATE truncate(path: *const c_char, length: off_t) -> c_int;
     UNLINK unlink(path: *const c_char) -> c_int;
+    OPENDIR opendir(path: *const c_char) -> *mut DIR;
+    ACCESS access(path: *const c_char, mode: c_int) -> c_int;
     MKDIR mkdir(path: *const c_char, mode: mode_t) -> c_int;
     RENAME rename(from: *const c_char, to: *const c_char) -> c_int;
     POSIX_FADVISE posix_fadvise(fd: c_int, offset: off_t, count: off_t, advice: c_int) -> c_int;

@@ -24,6 +24,7 @@ use vfs_abi::blocks::{
     MapFull, Purpose, Requested, Signals, Word, WriteClaim, WriteOutcome,
 };
 use vfs_abi::{
+    deferred::DeferredFiles,
     slow_disk::Relief,
     transit::{PageBytes, Transit},
 };
@@ -57,6 +58,8 @@ pub struct Relations {
     pub map: BlockMap<'static>,
     /// `None` if the agent hands over no pages in memory.
     pub transit: Option<&'static Transit>,
+    /// `None` if the agent has created all files.
+    pub deferred: Option<DeferredFiles<'static>>,
     /// Eventfd that wakes the agent for requests.
     pub doorbell: c_int,
     /// PostgreSQL's own state.

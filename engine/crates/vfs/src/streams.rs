@@ -6,6 +6,7 @@
 #![allow(unsafe_code, reason = "implements C streams with callbacks")]
 
 use crate::{
+    deferred,
     fd_table::{self, Entry},
     futex::set_errno,
     guard, hooks, names, real,
@@ -15,6 +16,7 @@ use core::{
     ptr::{null_mut, without_provenance_mut},
 };
 use libc::{FILE, off_t, size_t, ssize_t};
+use vfs_abi::deferred::Need;
 
 /// `cookie_io_functions_t` (stdio.h).
 #[repr(C)]
@@ -104,7 +106,8 @@ unsafe extern "C" fn fopen(path: *const c_char, mode: *const c_char) -> *mut FIL
     unsafe {
         let writes = writes(mode);
         let flags = if writes { libc::O_TRUNC } else { libc::O_RDONLY };
-        if let Some(errno) = guard::refusal(libc::AT_FDCWD, path, flags) {
+        let unmade = deferred::prepare(libc::AT_FDCWD, path, Need::Contents).err();
+        if let Some(errno) = unmade.or_else(|| guard::refusal(libc::AT_FDCWD, path, flags)) {
             set_errno(errno);
             return null_mut();
         }

@@ -36,6 +36,7 @@ use vfs_abi::{
     ENV_PGDATA, ENV_TRUST, LIBRARY_FILE, MAGIC, PROOF, ROLE_REPLICA, ROLE_WRITER, TRUST_FILE,
     blocks::{BlockMap, ENV_BLOCKS, ENV_BLOCKS_DOORBELL, HEADER_WORDS, Layout, LayoutFault},
     buffer_sample::BufferSample,
+    deferred::{DeferredFiles, ENV_DEFERRED},
     majors::{SERVERS, ServerFacts},
     transit::Transit,
 };
@@ -53,6 +54,7 @@ pub enum Refusal {
     Blocks(io::Error),
     BlocksSize { expected: u64, found: u64 },
     BlocksLayout(LayoutFault),
+    Deferred(io::Error),
     Magic(u64),
     SegmentBytes(u64),
     Role(u32),
@@ -77,6 +79,7 @@ impl fmt::Display for Refusal {
             Self::BlocksSize { expected, found } => {
                 write!(f, "the block map has {found} bytes instead of the {expected} of its header")
             }
+            Self::Deferred(error) => write!(f, "cannot map the deferred files of the compute agent: {error}"),
             Self::BlocksLayout(fault) => fault.fmt(f),
             Self::Magic(found) => write!(
                 f,
@@ -140,10 +143,18 @@ pub fn establish() -> Result<Server, Refusal> {
             let (map, sample, transit) = map_blocks(&variable(ENV_BLOCKS)?)?;
             let doorbell = descriptor(ENV_BLOCKS_DOORBELL)?;
             fd_table::set(doorbell, Entry::Own);
+            let deferred = env::var_os(ENV_DEFERRED).map(|_| map_deferred(&variable(ENV_DEFERRED)?)).transpose()?;
             let backend = Backend::find(facts, required)?;
             let buffers = sample.map(|sample| SharedBuffers::find(required, sample)).transpose()?;
             (
-                Some(Relations { map, transit, doorbell, backend, unlogged_below: area.segment_bytes.load(Relaxed) }),
+                Some(Relations {
+                    map,
+                    transit,
+                    deferred,
+                    doorbell,
+                    backend,
+                    unlogged_below: area.segment_bytes.load(Relaxed),
+                }),
                 buffers,
             )
         }
@@ -327,6 +338,22 @@ fn map_blocks(
     Ok((BlockMap::from_raw(layout, wide, narrow), sample, transit))
 }
 
+fn map_deferred(value: &OsString) -> Result<DeferredFiles<'static>, Refusal> {
+    let file = shared_file(ENV_DEFERRED, value, Refusal::Deferred)?;
+    let bytes = file.metadata().map_err(Refusal::Deferred)?.len() as usize;
+    let address = map_shared(&file, bytes).map_err(Refusal::Deferred)?;
+    // SAFETY: a mapping that is not empty has a whole page.
+    let words = DeferredFiles::words_by(unsafe { address.cast::<[u32; 2]>().read() });
+    let words = words.filter(|words| words * size_of::<u32>() <= bytes);
+    let words = words.ok_or_else(|| Refusal::Deferred(io::ErrorKind::InvalidData.into()))?;
+    let maps_at = words * size_of::<u32>();
+    // SAFETY: both lie within the mapping, which is never unmapped. The words are atomics, and nothing changes the maps.
+    Ok(unsafe {
+        let maps = core::slice::from_raw_parts(address.byte_add(maps_at).cast(), bytes - maps_at);
+        DeferredFiles::from_raw(core::slice::from_raw_parts(address.cast(), words), maps)
+    })
+}
+
 /// A symbol's name as text for a message.
 fn name_of(name: &'static CStr) -> &'static str {
     name.to_str().unwrap_or("a symbol")
@@ -392,6 +419,7 @@ fn clean_environment(guarded: Option<&[u8]>) {
             ENV_AGENT_FD,
             ENV_BLOCKS,
             ENV_BLOCKS_DOORBELL,
+            ENV_DEFERRED,
             ENV_HANDOVER,
             ENV_MAJOR,
         ];

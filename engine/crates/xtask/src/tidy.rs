@@ -8,6 +8,7 @@ const PURE: &[&str] = &[
     "pgtypes",
     "wal",
     "pgformat",
+    "pgpage",
     "redo",
     "metadata",
     "layers",

@@ -74,13 +74,18 @@ pub(super) fn wake_if_over_limit(cache: &Cache) {
 
 /// Whether the cache holds more blocks than its high watermark.
 pub(super) fn is_over_limit(cache: &Cache) -> bool {
-    let marks = Watermarks::of(cache.setup.limits.cache_bytes);
+    let marks = Watermarks::of(limit_bytes(cache));
     marks.is_some_and(|marks| cache.setup.blocks.map().present_blocks() > marks.high)
+}
+
+/// The cache's limit for blocks, beside the free-space maps that were restored so far; 0 without a limit.
+fn limit_bytes(cache: &Cache) -> u64 {
+    cache.setup.limits.bytes_beside_maps(cache.setup.blocks.deferred().map_or(0, |files| files.table().map_blocks()))
 }
 
 /// Waits until the cache has room for the blocks of a fill. Many fills may arrive at once, before the eviction task has its turn.
 pub(super) async fn until_room_for(cache: &Cache, blocks: usize) {
-    let limit = cache.setup.limits.cache_bytes / BLOCK_BYTES;
+    let limit = limit_bytes(cache) / BLOCK_BYTES;
     let fits = || limit == 0 || cache.setup.blocks.map().present_blocks() + blocks as u64 <= limit;
     if cache.setup.limits.evict == Evict::AsNeeded && !fits() {
         cache.wants_room.set(true);
@@ -94,7 +99,7 @@ pub(super) fn capacity_blocks(cache: &Cache) -> u64 {
     // [`run`] logs why the disk's room is unknown.
     let room = available_bytes(&cache.setup.pgdata).unwrap_or(0).saturating_sub(HEADROOM_BYTES) / BLOCK_BYTES;
     let on_disk = cache.setup.blocks.map().present_blocks() + room;
-    match cache.setup.limits.cache_bytes {
+    match limit_bytes(cache) {
         0 => on_disk,
         bytes => on_disk.min(bytes / BLOCK_BYTES),
     }
@@ -106,14 +111,17 @@ pub(super) async fn run(cache: Rc<Cache>) {
         // In the test mode `Always`, the preloaded library chooses the blocks: see [`spill_at_once`].
         return;
     }
-    let marks = Watermarks::of(cache.setup.limits.cache_bytes);
     let map = cache.setup.blocks.map();
-    let write_limit = marks.map_or(0, |marks| u32::try_from(marks.full).unwrap_or(u32::MAX));
-    map.set_write_limit(write_limit);
+    let mut known_marks = None;
     let mut position = Position::default();
     let mut error_log = ErrorLog::default();
     let mut has_room = true;
     while !cache.ended.get() {
+        let marks = Watermarks::of(limit_bytes(&cache));
+        let write_limit = marks.map_or(0, |marks| u32::try_from(marks.full).unwrap_or(u32::MAX));
+        if known_marks.replace(marks) != Some(marks) {
+            map.set_write_limit(write_limit);
+        }
         cache.wants_room.set(false);
         // A removed file makes room, too.
         map.announce_room(&Futex);

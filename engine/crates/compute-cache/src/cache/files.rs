@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    fmt::Write,
     fs::{File, OpenOptions},
     io,
     os::fd::AsRawFd,
@@ -10,8 +9,11 @@ use std::{
     rc::Rc,
 };
 
-use compute_postgres::{FileRights, User};
-use vfs_abi::blocks::{BLOCK_BYTES, FileKey, FileRef};
+use compute_postgres::{FileRights, SharedDeferred, User};
+use vfs_abi::{
+    blocks::{BLOCK_BYTES, FileKey, FileRef},
+    deferred::RelationPath,
+};
 
 /// Most files that stay open. At this number all are closed: opening a file again costs less than finding out which ones are
 /// needed.
@@ -25,21 +27,7 @@ pub fn relation_path(key: &FileKey) -> PathBuf {
     if let Some(directory) = vfs_abi::slru::directory(key) {
         return format!("{directory}/{:04X}", key.segment).into();
     }
-    let mut path = match key.tablespace {
-        GLOBAL_TABLESPACE => format!("global/{}", key.relation),
-        _ => format!("base/{}/{}", key.database, key.relation),
-    };
-    path.push_str(match key.fork {
-        0 => "",
-        1 => "_fsm",
-        2 => "_vm",
-        _ => "_init",
-    });
-    if key.segment > 0 {
-        // Writing to a string does not fail.
-        let _written = write!(path, ".{}", key.segment);
-    }
-    path.into()
+    RelationPath(key).to_string().into()
 }
 
 /// The open files by their references in the block map. A file that was unlinked and created again has another incarnation, so no
@@ -47,13 +35,14 @@ pub fn relation_path(key: &FileKey) -> PathBuf {
 pub struct OpenFiles {
     pgdata: PathBuf,
     user: Option<User>,
+    deferred: Option<SharedDeferred>,
     open: HashMap<FileRef, Rc<File>>,
 }
 
 impl OpenFiles {
     /// Creates an empty set for the files of `pgdata`, which are opened with the rights of `user`.
-    pub fn new(pgdata: &Path, user: Option<&User>) -> Self {
-        Self { pgdata: pgdata.to_owned(), user: user.cloned(), open: HashMap::new() }
+    pub fn new(pgdata: &Path, user: Option<&User>, deferred: Option<SharedDeferred>) -> Self {
+        Self { pgdata: pgdata.to_owned(), user: user.cloned(), deferred, open: HashMap::new() }
     }
 
     /// The file, opened for reading and writing. Valid only while a block of it is claimed under the same reference: the claim keeps the file
@@ -70,6 +59,8 @@ impl OpenFiles {
         }
         let path = self.pgdata.join(relation_path(key));
         let _rights = FileRights::of(self.user.as_ref())?;
+        // The agent fetches some blocks before PostgreSQL has opened their file.
+        self.deferred.iter().try_for_each(|deferred| deferred.make(&self.pgdata, key))?;
         let open = Rc::new(OpenOptions::new().read(true).write(true).open(path)?);
         self.open.insert(file, open.clone());
         Ok(open)
@@ -172,7 +163,7 @@ mod tests {
         let Some(trap) = Trap::new("relation") else { return };
         trap.set("base/5/1");
         let key = FileKey { tablespace: 1663, database: 5, relation: 1, fork: 0, segment: 0 };
-        let mut files = OpenFiles::new(&trap.pgdata, Some(&trap.user));
+        let mut files = OpenFiles::new(&trap.pgdata, Some(&trap.user), None);
         let error = files.get(FileRef { slot: 1, incarnation: 1 }, &key).expect_err("a file of root");
         assert_eq!(io::ErrorKind::PermissionDenied, error.kind());
         trap.assert_untouched();
@@ -186,7 +177,7 @@ mod tests {
         let path = directory.join(relation_path(&key));
         let bytes = vec![7u8; 32 * 8192];
         std::fs::write(&path, &bytes).expect("written");
-        let mut files = OpenFiles::new(&directory, None);
+        let mut files = OpenFiles::new(&directory, None, None);
         let file = files.get(FileRef { slot: 1, incarnation: 1 }, &key).expect("opened");
         punch(&file, 8, 16).expect("punched");
         let found = std::fs::read(&path).expect("read");

@@ -116,7 +116,7 @@ impl Cache {
     /// Starts the cache, which serves PostgreSQL until [`Cache::end`].
     pub fn start(client: Rc<PageClient>, setup: CacheSetup) -> Rc<Self> {
         let cache = Rc::new(Self {
-            files: RefCell::new(OpenFiles::new(&setup.pgdata, setup.user.as_ref())),
+            files: RefCell::new(OpenFiles::new(&setup.pgdata, setup.user.as_ref(), setup.blocks.deferred().cloned())),
             outages: RefCell::new(Outages::default()),
             ahead: RefCell::new(ReadAhead::new(setup.limits.cache_bytes)),
             around: RefCell::new(

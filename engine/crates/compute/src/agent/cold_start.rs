@@ -11,13 +11,13 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use backup::{Plan, RelationPages, SmallFile, plan};
+use backup::{Contents, Plan, RelationPages, SmallFile, plan};
 use compute_cache::{
-    AdvisoryFiles, BaseBackup, CacheSetup, ChangedFile, FreeSpaceMaps, PagesCommand, UploadedFiles, draft_path,
-    initial_block_map, write_pgdata,
+    AdvisoryFiles, BaseBackup, CacheSetup, ChangedFile, FreeSpaceMaps, PagesCommand, UploadedFiles, defer_files,
+    draft_path, initial_block_map, write_pgdata,
 };
 use compute_postgres::{
-    SharedArea, User,
+    SharedArea, SharedBlocks, User,
     restore::{self, RestoreError},
     standby_settings,
 };
@@ -95,9 +95,7 @@ impl Agent {
         write_pgdata(&plan.contents, wal, &init_pages, &draft, &pgdata, user, &self.mailbox.interrupted)?;
         let written = started.elapsed();
         let blocks = initial_block_map(&plan.contents, &gaps, plan.begin(), service.evict)?;
-        let mut uploader =
-            AdvisoryUploader::after_cold_start(&pgdata, &plan.contents.useless_maps, self.settings.user.as_ref())
-                .map_err(|source| RestoreError::Io { path: pgdata.clone(), source })?;
+        let mut uploader = self.finish_pgdata(service, &plan.contents, &blocks)?;
         uploader.hot_blocks.inherit(&plan.contents.files);
         let control = &plan.contents.control;
         tracing::info!(
@@ -135,6 +133,21 @@ impl Agent {
             cache: Some((blocks, uploader)),
             slot_wal: Some(slot_wal),
         }))
+    }
+
+    /// Adds the files of relations to a new PGDATA and its block map. Returns the state for uploads from it.
+    pub(super) fn finish_pgdata(
+        &self,
+        service: &PageServiceConfig,
+        contents: &Contents,
+        blocks: &SharedBlocks,
+    ) -> Result<AdvisoryUploader, AttemptError> {
+        let (pgdata, user) = (self.data_dir.pgdata(), self.settings.user.as_ref());
+        let deferred = defer_files(contents, &pgdata, user, &service.cache_limits())?;
+        blocks.defer(deferred.clone());
+        let maps = FreeSpaceMaps::after_cold_start(&pgdata, &contents.maps, deferred, user);
+        let uploader = maps.and_then(|maps| AdvisoryUploader::after_cold_start(&pgdata, maps, user));
+        Ok(uploader.map_err(|source| RestoreError::Io { path: pgdata, source })?)
     }
 
     fn plan_of(&self, elected: &ElectedEvent, backup: BaseBackup) -> Result<Plan, AttemptError> {
@@ -399,14 +412,14 @@ pub(super) struct AdvisoryUploader {
 
 impl AdvisoryUploader {
     /// Creates the state for a PGDATA that was just made from the page service's files.
-    pub(super) fn after_cold_start(pgdata: &Path, useless_maps: &[String], user: Option<&User>) -> io::Result<Self> {
+    fn after_cold_start(pgdata: &Path, maps: FreeSpaceMaps, user: Option<&User>) -> io::Result<Self> {
         Ok(Self {
             files: AdvisoryFiles::after_cold_start(pgdata, user)?,
             next_check: Instant::now() + ADVISORY_INTERVAL,
             in_flight: None,
             newest: None,
             logged_error: None,
-            maps: MapUploader::new(FreeSpaceMaps::after_cold_start(pgdata, useless_maps, user)?),
+            maps: MapUploader::new(maps),
             hot_blocks: HotBlockUploader::new(),
         })
     }

@@ -1,4 +1,4 @@
-//! Uploads free-space maps to the page service: one round every second after a checkpoint, the rest at a clean stop.
+//! Uploads free-space maps to the page service: round by round after a checkpoint, the rest at a clean stop.
 
 use std::{
     collections::BTreeSet,
@@ -10,12 +10,13 @@ use compute_cache::{FreeSpaceMaps, PagesCommand, UploadedMaps};
 
 use super::Agent;
 
-/// How often the agent checks for a new checkpoint, and the pause between rounds.
+/// How often the agent checks for a new checkpoint.
 const MAPS_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an upload of free-space maps has failed.
 const MAPS_RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// How long a clean stop may wait for the upload of free-space maps: without them PostgreSQL only wastes disk space.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+/// How long a clean stop may upload free-space maps: without them PostgreSQL only wastes disk space. The first round that fails
+/// ends the upload, too.
+const STOP_LIMIT: Duration = Duration::from_secs(15);
 
 /// The free-space maps of a running PostgreSQL.
 pub(super) struct MapUploader {
@@ -68,6 +69,9 @@ impl Agent {
         uploader.next_check = Instant::now() + MAPS_INTERVAL;
         self.forget_maps_after_reconnect(uploader);
         let round = uploader.maps.scan_after_checkpoint().and_then(|()| uploader.maps.next_round());
+        if round.is_ok() && uploader.maps.has_waiting() {
+            uploader.next_check = Instant::now();
+        }
         self.metrics.maps_left_out.set(uploader.maps.left_out() as i64);
         let maps = match round {
             Ok(maps) if maps.is_empty() => return,
@@ -97,9 +101,9 @@ impl Agent {
         let mut handed_in = 0;
         self.forget_maps_after_reconnect(uploader);
         let mut result = uploader.maps.scan().map_err(|error| error.to_string());
-        while result.is_ok() && Instant::now() < until {
+        while result.is_ok() && uploader.maps.has_waiting() && Instant::now() < until {
             let maps = match uploader.maps.next_round() {
-                Ok(maps) if maps.is_empty() => break,
+                Ok(maps) if maps.is_empty() => continue,
                 Ok(maps) => maps,
                 Err(error) => {
                     result = Err(error.to_string());

@@ -188,8 +188,7 @@ impl Agent {
         let init_pages = base.init_forks.in_order_of(&contents);
         write_pgdata(&contents, &[], &init_pages, &draft, &pgdata, user, &self.mailbox.interrupted)?;
         let blocks = initial_block_map(&contents, &base.lengths.gaps, place.redo, service.evict)?;
-        let uploader = AdvisoryUploader::after_cold_start(&pgdata, &contents.useless_maps, self.settings.user.as_ref())
-            .map_err(|source| RestoreError::Io { path: pgdata.clone(), source })?;
+        let uploader = self.finish_pgdata(service, &contents, &blocks)?;
         tracing::info!(
             redo = %place.redo,
             checkpoint = %place.record,

@@ -102,6 +102,17 @@ pub(super) fn write_all_but_pages(root: &Path, plan: &Plan) -> Result<(), Export
     Ok(())
 }
 
+/// Writes the free-space maps, a page at a time.
+pub(super) fn write_free_space_maps(root: &Path, plan: &Plan) -> Result<(), ExportError> {
+    for map in &plan.contents.maps.files {
+        let path = root.join(map.path());
+        let file = create(&path)?;
+        pgformat::write_free_space(map.map.compact(), |page, offset| file.write_all_at(page, offset))
+            .map_err(ExportError::io(&path))?;
+    }
+    Ok(())
+}
+
 /// Copies the init forks of unlogged relations to their main forks. The pages of the init forks must be written before.
 pub(super) fn copy_init_forks(root: &Path, plan: &Plan) -> Result<(), ExportError> {
     for file in plan.contents.relations.iter().filter(|file| file.pages == RelationPages::CopyOfInit) {

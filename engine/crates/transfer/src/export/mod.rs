@@ -297,6 +297,7 @@ async fn write(
     let (mut plan, lengths) = plan_at(export, client, at, metadata).await?;
     keep_settings(&mut plan.contents.files, &plan.contents.control.settings);
     directory::write_all_but_pages(&export.to, &plan)?;
+    directory::write_free_space_maps(&export.to, &plan)?;
     fetch_slrus(export, client, (&plan, at), progress).await?;
     let pages = fetch_files(export, client, (&plan, &lengths), |_| true, progress).await?;
     directory::copy_init_forks(&export.to, &plan)?;

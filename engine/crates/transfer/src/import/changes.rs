@@ -75,6 +75,14 @@ impl<'a> Changes<'a> {
                 written.push(files);
             }
         }
+        // The exported catalogs come without free-space maps. A relation that keeps its pages keeps its map.
+        let kept: BTreeSet<_> = inherited.iter().map(|files| files.relation).collect();
+        for value in &old.metadata {
+            let is_kept = backup::MapPart::of_value(value).is_some_and(|part| kept.contains(&part.relation));
+            if is_kept && matches!(values.get(&value.0), Some(Change::Absent)) {
+                values.remove(&value.0);
+            }
+        }
         let gone: Vec<ForkFiles> = old.forks.iter().filter(|files| !inherited.contains(files)).copied().collect();
         if let Some(files) = inherited.difference(&old.forks.iter().copied().collect()).next() {
             let (path, what) = (new.directory.join(files.path(0)), "its length has changed".to_owned());

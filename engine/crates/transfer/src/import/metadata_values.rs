@@ -1,16 +1,17 @@
 //! Converts everything in a PGDATA except relation pages to metadata values: first small files, then SLRU pages.
 
-use std::fs;
+use std::{fs, os::unix::fs::FileExt};
 
-use backup::{MAP_BYTES_MAX, compact_free_space, free_space_map_of};
+use backup::{MAP_BYTES_MAX, MapPart};
 use layers::{Key, Metadata};
 use metadata::{Counters, Origins};
+use pgformat::{compact_free_space, free_space_parts};
 use pgtypes::Lsn;
-use shard::{ADVISORY_BYTES_MAX, Advisory, FILES_OUTSIDE_WAL};
+use shard::{Advisory, FILES_OUTSIDE_WAL};
 use wal::crc32c;
 
 use crate::{
-    pgdata::{PgData, PgDataError, STATISTICS, names, read_if_there},
+    pgdata::{PgData, PgDataError, STATISTICS, names, packed_statistics, read_if_there},
     relations::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, databases},
     settings_files::{SETTINGS_FILES, Settings},
     slru_files::for_each_slru_file,
@@ -55,13 +56,9 @@ pub(crate) fn small_values(pgdata: &PgData, settings: Option<Settings>) -> Resul
         }
     }
 
-    for name in FILES_OUTSIDE_WAL {
+    for name in FILES_OUTSIDE_WAL.into_iter().filter(|name| *name != STATISTICS.path()) {
         let path = pgdata.directory.join(name);
         if let Some(contents) = read_if_there(&path)? {
-            // Leave out a statistics file that is too large. The check of the PGDATA has told the user so.
-            if name == STATISTICS && contents.len() > ADVISORY_BYTES_MAX {
-                continue;
-            }
             let contents = match settings {
                 Some(settings) if SETTINGS_FILES.contains(&name) => settings.rewrite(&contents),
                 _ => contents,
@@ -71,8 +68,11 @@ pub(crate) fn small_values(pgdata: &PgData, settings: Option<Settings>) -> Resul
             values.push((file.key(), value));
         }
     }
-    for file in free_space_maps(pgdata)?.into_iter().filter(|file| !file.is_in_the_way()) {
-        // Cannot fail: the name has only a few digits, and the length of the map was checked.
+    // Statistics that are too large are left out. The check of the PGDATA has told the user so.
+    let statistics = packed_statistics(&pgdata.directory)?.into_iter().flatten();
+    let statistics: Vec<_> = statistics.map(|(name, contents)| Advisory { name: name.to_owned(), contents }).collect();
+    for file in free_space_maps(pgdata)?.into_iter().filter(|file| !file.is_in_the_way()).chain(statistics) {
+        // Cannot fail: the names are short, and the lengths of parts are limited.
         let value = file
             .to_bytes()
             .map_err(|e| PgDataError::Unexpected { path: file.name.clone().into(), what: e.to_string() })?;
@@ -94,18 +94,17 @@ fn free_space_maps(pgdata: &PgData) -> Result<Vec<Advisory>, PgDataError> {
     for directory in directories {
         for name in names(&pgdata.directory.join(&directory))? {
             let name = format!("{directory}/{name}");
-            if free_space_map_of(&name).is_none() {
-                continue;
-            }
+            let Some(MapPart { relation, number: 0 }) = MapPart::named(&name) else { continue };
             let path = pgdata.directory.join(&name);
-            let length = fs::metadata(&path).map_err(PgDataError::io(&path))?.len();
-            if length > (MAP_BYTES_MAX - bytes) as u64 {
-                continue;
-            }
-            let contents = compact_free_space(&fs::read(&path).map_err(PgDataError::io(&path))?);
-            if !contents.is_empty() && contents.len() <= ADVISORY_BYTES_MAX {
-                bytes += length as usize;
-                maps.push(Advisory { name, contents });
+            let file = fs::File::open(&path).map_err(PgDataError::io(&path))?;
+            let length = file.metadata().map_err(PgDataError::io(&path))?.len();
+            for number in 0..free_space_parts(length) {
+                let contents = compact_free_space(number, length, |buffer, offset| file.read_exact_at(buffer, offset));
+                let contents = contents.map_err(PgDataError::io(&path))?;
+                if !contents.is_empty() && bytes + contents.len() <= MAP_BYTES_MAX {
+                    bytes += contents.len();
+                    maps.push(Advisory { name: MapPart { relation, number }.name(), contents });
+                }
             }
         }
     }

@@ -18,7 +18,7 @@ pub const PAGES_MAX: u16 = 64;
 pub const NEWEST: Lsn = Lsn::MAX;
 /// Most entries of one [`Sizes`]; the server sends more in several messages.
 pub const SIZES_MAX: usize = 32_768;
-/// Longest file of a [`PutAdvisory`]: 8 MiB, which are the statistics of 25,000 relations. A longer file is not handed in.
+/// Longest file of a [`PutAdvisory`]: 8 MiB. Longer statistics and free-space maps are handed in as parts.
 pub const ADVISORY_BYTES_MAX: usize = 8 << 20;
 /// Longest name of a file of a [`PutAdvisory`].
 pub const ADVISORY_NAME_BYTES_MAX: usize = 255;
