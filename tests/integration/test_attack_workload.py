@@ -22,7 +22,12 @@ WORKERS = 4
 ROUNDS = 5
 NO_CACHE = PageServiceSettings(shards=4, stripe_blocks=16, evict="always", ingest_delay_ms=10, freeze_bytes="1MiB")
 SMALL_CACHE = PageServiceSettings(
-    shards=3, stripe_blocks=64, cache_bytes=16 << 20, freeze_bytes="1MiB", freeze_interval="1s"
+    shards=3,
+    stripe_blocks=64,
+    cache_bytes=16 << 20,
+    block_map_bytes=64 << 10,
+    freeze_bytes="1MiB",
+    freeze_interval="1s",
 )
 # Page servers merge and remove layers all the time, and keep hardly any history.
 TINY_LAYERS = PageServiceSettings(

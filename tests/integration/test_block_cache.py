@@ -17,6 +17,7 @@ from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.faults import SmallDisk
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import number
+from lakebase_testing.replicas import followed
 from lakebase_testing.storage_faults import storage_outage
 from lakebase_testing.waiting import PATIENCE_SECONDS, hold, wait_for
 
@@ -55,6 +56,44 @@ def test_a_table_larger_than_the_cache_is_read_and_written() -> None:
                     lambda: used_bytes(writer) < 2 * settings.cache_bytes,
                 )
         assert writer.admin.get("/v1/status")["state"] == "running"
+
+
+@pytest.mark.promise("A table larger than the compute's cache is read and written within the cache's limit")
+def test_more_files_than_the_block_map_has_room_for_are_read_and_written() -> None:
+    """Each table takes a chunk, and the map has about a hundred. The disk has no limit, so only the map evicts blocks.
+
+    Page servers lag, so a block whose horizon was lost with its chunk would come back without its last change.
+    """
+    tables, rounds = 300, 3
+    settings = PageServiceSettings(shards=1, block_map_bytes=64 << 10, ingest_delay_ms=50)
+    parameters = {"shared_buffers": "1MB", "max_parallel_workers_per_gather": "0"}
+    total = f"""select sum((xpath('//n/text()', query_to_xml('select sum(n) n from t' || i, false, true, '')))[1]::text::int)
+        from generate_series(1, {tables}) i"""
+    with LocalCluster(members=1, page_service=settings) as cluster, ThreadPoolExecutor(2) as threads:
+        cluster.expect_log("WAL is delayed at random, for a test")
+        primary, replica = cluster.start_writer(parameters), cluster.start_replica(parameters)
+
+        def run(statement: str, first: int = 1, step: int = 1) -> None:
+            with primary.connect() as connection:
+                connection.execute("set synchronous_commit = off")
+                loop = f"for i in {first}..{tables} by {step} loop execute format('{statement}', i); commit; end loop"
+                connection.execute(f"do $$ begin {loop}; end $$".encode())
+
+        run("create table t%s as select 0 n")
+        followed(primary, replica)
+        with primary.connect() as written, replica.connect() as read:
+            for done in range(rounds):
+                updates = [threads.submit(run, "update t%s set n = n + 1", first, 2) for first in (1, 2)]
+                assert done * tables <= number(read, total) <= (done + 1) * tables
+                assert [update.result() for update in updates] == [None, None]
+                followed(primary, replica)
+            assert number(written, total) == number(read, total) == rounds * tables
+        for compute in (primary, replica):
+            assert compute.figure("block_map_reclaims_total") > rounds * tables
+            files = [path for path in compute.pgdata.glob("base/*/?????") if path.name.isdigit()]
+            of_tables = [path.stat().st_blocks for path in files if int(path.name) >= 16384]
+            assert len(of_tables) >= tables
+            assert 0 < sum(map(bool, of_tables)) < tables / 2
 
 
 @pytest.mark.promise("A query fails with the reason when page servers do not answer, and works again afterwards")

@@ -26,7 +26,7 @@ from lakebase_testing.stock_recovery import StockRecovery
 from lakebase_testing.suites import PARAMETERS, Suite, assert_passes, contrib_modules, run_contrib, run_suite
 from lakebase_testing.waiting import wait_for
 
-SMALL_CACHE = PageServiceSettings(shards=4, cache_bytes=64 << 20, object_storage="s3")
+SMALL_CACHE = PageServiceSettings(shards=4, cache_bytes=64 << 20, block_map_bytes=256 << 10, object_storage="s3")
 NO_CACHE = PageServiceSettings(shards=4, evict="always")
 FEW_BUFFERS = {**PARAMETERS, "shared_buffers": "16MB"}
 

@@ -33,6 +33,8 @@ class PageServiceSettings:
     stripe_blocks: int = 2048
     # The size limit of the writer's cache of relation blocks; 0: none.
     cache_bytes: int = 0
+    # The memory for the chunks of its block map; 0: derived.
+    block_map_bytes: int = 0
     evict: Literal["as_needed", "always"] = "as_needed"
     # Not the engine's default, with which the speed of this machine's disk would decide which blocks a test finds in the cache.
     drop_writes: Literal["when_slow", "always", "never"] = "never"
@@ -210,6 +212,7 @@ evict = "{settings.evict}"
 fill_timeout = "{settings.fill_timeout}"
 drop_writes = "{settings.drop_writes}"
 skip_replay = "{settings.skip_replay}"
+{f"block_map_bytes = {settings.block_map_bytes}" if settings.block_map_bytes else ""}
 {"" if settings.hot_blocks else "hot_blocks = false"}
 {shards}
 [backpressure]

@@ -38,9 +38,9 @@ use crate::{
 const FILES_MAX: u32 = 1 << 20;
 /// The largest number of files that a map can have room for.
 const FILES_LIMIT: u32 = 1 << 22;
-/// The number of chunks of 16 MiB that the map has room for: 64 TiB of touched blocks, and at least one chunk for each file.
-/// Unused chunks take no memory, but 40 GB of address space in each process.
-const CHUNKS_MAX: u32 = 1 << 22;
+/// The number of chunks of 1 MiB that the map has room for. Only those that cannot be reclaimed, as of unlogged tables, could
+/// come near it (`cache/map_room.rs`). Unused chunks take no memory, but 41 GB of address space in each process.
+const CHUNKS_MAX: u32 = 1 << 26;
 
 /// Up to this many relation files are created before PostgreSQL starts, so that a small PGDATA looks as people and programs expect.
 const FILES_AT_ONCE_MAX: usize = 4096;
@@ -250,7 +250,7 @@ pub fn draft_path(pgdata: &Path, random: [u8; 16]) -> PathBuf {
 mod tests {
     use super::*;
 
-    /// A file keeps a chunk for each part of it that was read, until the file is removed. With fewer chunks than files, reads
+    /// A written sequence or unlogged table keeps its chunk until its file is removed. With fewer chunks than files, reads
     /// failed after a million files.
     #[test]
     fn map_has_a_chunk_for_every_file() {

@@ -44,7 +44,7 @@ pub use crate::{
     cold_start::{ColdStartError, defer_files, draft_path, initial_block_map, write_pgdata},
     free_space::{ChangedMap, FreeSpaceMaps},
     hot_blocks::{HOT_BLOCKS_FILE, HotBlocks},
-    limits::{CacheLimits, DropWrites, Evict, LagLimits},
+    limits::{CacheLimits, DropWrites, Evict, LagLimits, block_map_bytes},
     metrics::register_metrics,
     pages::{BaseBackup, BaseBackupError, LogTooShort, PagesCommand, PagesThread, UploadedFiles, UploadedMaps},
     replica_base::{InitForks, ReplicaBase, ReplicaBaseError},

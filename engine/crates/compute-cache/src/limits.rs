@@ -15,10 +15,21 @@ use serde::{Deserialize, Serialize};
 pub struct CacheLimits {
     /// Most bytes of relation blocks on the local disk; 0 for as many as the disk has room for.
     pub cache_bytes: u64,
+    /// Memory for the chunks of the block map: see [`block_map_bytes`].
+    pub block_map_bytes: u64,
     pub evict: Evict,
     pub drop_writes: DropWrites,
     /// How long a read waits for the page service before it fails with an I/O error.
     pub fill_timeout: Duration,
+}
+
+/// The memory for the block map of a cache of this size. The operator's `memory_settings.py` counts with the same rule.
+///
+/// A 64th of the cache lasts if five blocks are cached of each MiB on average. The block map gets no more than a 64th of
+/// the memory, except that a cache without holes must fit into it with room to spare.
+pub fn block_map_bytes(cache_bytes: u64, memory_limit: Option<u64>) -> u64 {
+    const BYTES_MIN: u64 = 8 << 20;
+    (cache_bytes.min(memory_limit.unwrap_or(u64::MAX)) / 64).max(cache_bytes / 1024).max(BYTES_MIN)
 }
 
 /// When blocks are evicted from the cache.
@@ -71,5 +82,20 @@ impl CacheLimits {
     pub fn bytes_beside_maps(&self, map_blocks: u32) -> u64 {
         let taken = (u64::from(map_blocks) * BLOCK_BYTES).saturating_sub(MAP_BYTES_BESIDE_CACHE);
         self.cache_bytes - taken.min(self.cache_bytes / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `tests/unit/resources/test_memory_settings.py` has the same table.
+    #[test]
+    fn block_map_follows_the_cache_and_the_memory() {
+        for (cache_gib, memory_gib, expected_mib) in
+            [(10, Some(16), 160), (10, None, 160), (100, Some(16), 256), (1024, Some(16), 1024), (0, Some(1), 8)]
+        {
+            assert_eq!(expected_mib << 20, block_map_bytes(cache_gib << 30, memory_gib.map(|gib: u64| gib << 30)));
+        }
     }
 }

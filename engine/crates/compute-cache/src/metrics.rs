@@ -34,6 +34,11 @@ impl Collector for ViewCollector {
             ("block_prefetches", "Blocks asked for in advance", counters.prefetches),
             ("block_prefetches_dropped", "Blocks not asked for in advance: too many were", counters.prefetches_dropped),
             ("block_evictions", "Blocks given back", counters.evictions),
+            (
+                "block_map_reclaims",
+                "Parts of files, 1 MiB each, whose place in the block map was freed",
+                counters.reclaims,
+            ),
             ("block_spills", "Blocks given back that had to be copied to scratch objects", spills),
             ("block_failures", "Blocks that the page service did not give in time, or could not", counters.failures),
         ] {
@@ -43,6 +48,7 @@ impl Collector for ViewCollector {
         let (lag, throttle) = self.view.lag();
         for (name, help, value) in [
             ("cached_blocks", "Blocks in the cache that can be given back", counters.present),
+            ("block_map_bytes", "Memory of the block map", blocks.memory_bytes().map_err(|_| std::fmt::Error)?),
             ("scratch_bytes", "Scratch objects with pages that are in no WAL", scratch_bytes),
             (
                 "page_service_ingest_lag_bytes",

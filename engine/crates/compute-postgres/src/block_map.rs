@@ -3,8 +3,12 @@
 //! `vfs_abi::blocks` defines the shared fields; this file owns the mapping.
 
 use std::{
+    fs::File,
     io,
-    os::fd::{AsRawFd, OwnedFd, RawFd},
+    os::{
+        fd::{AsRawFd, RawFd},
+        unix::fs::MetadataExt,
+    },
     ptr::NonNull,
     sync::{Arc, OnceLock},
 };
@@ -25,7 +29,7 @@ pub struct SharedBlocks(Arc<Inner>);
 struct Inner {
     memory: NonNull<u8>,
     layout: Layout,
-    file: OwnedFd,
+    file: File,
     doorbell: EventFd,
     deferred: OnceLock<SharedDeferred>,
 }
@@ -81,7 +85,7 @@ impl SharedBlocks {
         // SAFETY: the mapping that was just made.
         unsafe { libc::madvise(memory, bytes(layout), libc::MADV_DONTDUMP) };
         let memory = NonNull::new(memory.cast()).ok_or_else(|| io::Error::other("mmap gave address 0"))?;
-        Ok(Self(Arc::new(Inner { memory, layout, file, doorbell, deferred: OnceLock::new() })))
+        Ok(Self(Arc::new(Inner { memory, layout, file: file.into(), doorbell, deferred: OnceLock::new() })))
     }
 
     pub fn map(&self) -> BlockMap<'_> {
@@ -96,6 +100,14 @@ impl SharedBlocks {
             std::slice::from_raw_parts(start.cast::<AtomicU32>(), layout.narrow_words())
         };
         BlockMap::from_raw(*layout, wide, narrow)
+    }
+
+    /// The memory that the touched pages take, by the kernel's count.
+    ///
+    /// # Errors
+    /// `fstat(2)` fails.
+    pub fn memory_bytes(&self) -> io::Result<u64> {
+        Ok(self.0.file.metadata()?.blocks() * 512)
     }
 
     /// The sample of PostgreSQL's shared buffers, which lies behind the map.

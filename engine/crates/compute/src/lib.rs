@@ -104,15 +104,18 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> Error {
     move |source| Error::Io { what, source }
 }
 
-/// Reads the budgets of the disk, if there are any, and lowers the cache's limit to its part of the disk.
+/// Reads the budgets of the disk, if there are any, and lowers the cache's limit to its part of the disk. The block
+/// map's size follows from that limit.
 fn disk_budgets(config: &mut Config) -> Result<Option<DiskBudgets>, Error> {
-    let (Some(file), Some(service)) = (&config.file, &mut config.page_service) else { return Ok(None) };
+    let Some(service) = &mut config.page_service else { return Ok(None) };
     let disk_bytes = compute_cache::disk_bytes(&config.data_dir).map_err(io_error("measure the disk of data_dir"))?;
-    let budgets = DiskBudgets::load(file, service.cache_bytes, disk_bytes).map_err(Error::Budgets)?;
+    let load = |file| DiskBudgets::load(file, service.cache_bytes, disk_bytes).map_err(Error::Budgets);
+    let budgets = config.file.as_deref().map_or(Ok(None), load)?;
     if let Some(DiskBudgets { cache_bytes, wal_bytes, temporary_bytes, .. }) = budgets {
         tracing::info!(cache_bytes, wal_bytes, temporary_bytes, "budgets of the disk");
         service.cache_bytes = cache_bytes;
     }
+    service.size_block_map(disk_bytes);
     Ok(budgets)
 }
 

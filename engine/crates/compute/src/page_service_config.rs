@@ -20,6 +20,9 @@ use crate::{
 /// blocks per read for each of a hundred backends these are a few MiB.
 pub const CACHE_BYTES_MIN: u64 = 16 << 20;
 
+/// A hundred chunks. With fewer, blocks might be evicted again and again before their readers wake up.
+const BLOCK_MAP_BYTES_MIN: u64 = 64 << 10;
+
 /// For tests of whole lakebases, whose operator writes the file: `drop_writes` and `skip_replay` are `always`.
 const ALWAYS_VARIABLE: &str = "LAKEBASE_ALWAYS_DROP_AND_SKIP";
 
@@ -35,6 +38,10 @@ pub struct PageServiceConfig {
     /// stay free.
     #[serde(default)]
     pub cache_bytes: u64,
+    /// Memory for the block map's knowledge of cached blocks; 0 derives it from `cache_bytes` and the limit of memory
+    /// (`docs/reference/compute.md`, Memory).
+    #[serde(default)]
+    pub block_map_bytes: u64,
     /// When blocks are evicted from the cache.
     #[serde(default)]
     pub evict: Evict,
@@ -103,10 +110,19 @@ impl PageServiceConfig {
         }
     }
 
+    /// Gives `block_map_bytes` its value, unless the file has one. `disk_bytes` is the size of the cache's file system.
+    pub(crate) fn size_block_map(&mut self, disk_bytes: u64) {
+        if self.block_map_bytes == 0 {
+            let cache_bytes = if self.cache_bytes == 0 { disk_bytes } else { self.cache_bytes };
+            self.block_map_bytes = compute_cache::block_map_bytes(cache_bytes, member_files::memory_limit());
+        }
+    }
+
     /// The keys that the cache needs.
     pub fn cache_limits(&self) -> CacheLimits {
         CacheLimits {
             cache_bytes: self.cache_bytes,
+            block_map_bytes: self.block_map_bytes,
             evict: self.evict,
             drop_writes: self.drop_writes,
             fill_timeout: self.fill_timeout,
@@ -128,6 +144,9 @@ impl PageServiceConfig {
         }
         if self.cache_bytes != 0 && self.cache_bytes < CACHE_BYTES_MIN {
             return Err(format!("page_service.cache_bytes: must be 0 (no limit) or at least {CACHE_BYTES_MIN}"));
+        }
+        if (1..BLOCK_MAP_BYTES_MIN).contains(&self.block_map_bytes) {
+            return Err(format!("page_service.block_map_bytes: must be 0 (derived) or at least {BLOCK_MAP_BYTES_MIN}"));
         }
         check_shards(&self.shards).map_err(|error| format!("page_service.shards: {error}"))
     }
@@ -216,6 +235,7 @@ pages = "127.0.0.1:1"
             ("begin = 2147483648", "begin = 2147483647", "does not follow on 2147483648"),
             ("end = 4294967296", "end = 4294967295", "end at 4294967295"),
             ("end = 4294967296", "end = 4294967297", "does not follow"),
+            ("\n[[shards]]\nshard = 1", "block_map_bytes = 4096\n[[shards]]\nshard = 1", "block_map_bytes"),
             ("\n[[shards]]\nshard = 1", "cache_bytes = 4096\n[[shards]]\nshard = 1", "cache_bytes"),
             ("\n[[shards]]\nshard = 1", "stripe_blocks = 0\n[[shards]]\nshard = 1", "stripe_blocks"),
             ("\n[[shards]]\nshard = 1", "evict = \"never\"\n[[shards]]\nshard = 1", "never"),

@@ -1,9 +1,9 @@
 //! Pages on their way from the agent to a reader, which pass by the local disk. They lie behind the sample of shared buffers.
 //!
-//! A page carries the version of its block's word. Every change of an absent block raises that version, so a page is right for as
+//! A page carries the version of its block. Every change of an absent block changes that version, so a page is right for as
 //! long as the block is absent with it. A later page may take its place at any time, and the reader then asks again.
 
-use crate::blocks::{BLOCK_BYTES, FileRef};
+use crate::blocks::{BLOCK_BYTES, FileRef, PageVersion};
 use core::sync::atomic::{
     AtomicU32,
     Ordering::{Acquire, Relaxed, Release},
@@ -25,12 +25,12 @@ pub struct Transit([Place; PLACES]);
 struct Place {
     /// Raised before and after each change, so it is odd during one.
     sequence: AtomicU32,
-    /// File slot, incarnation, block, version.
-    name: [AtomicU32; 4],
+    /// File slot, incarnation, block, and the two words of the version.
+    name: [AtomicU32; 5],
     page: [AtomicU32; PAGE_WORDS],
 }
 
-const _: () = assert!(size_of::<Transit>() == 2_102_272, "the size is part of the format");
+const _: () = assert!(size_of::<Transit>() == 2_103_296, "the size is part of the format");
 
 impl Transit {
     fn place(&self, file: FileRef, block: u32) -> &Place {
@@ -38,12 +38,12 @@ impl Transit {
     }
 
     /// The agent's half; only one thread may call it.
-    pub fn put(&self, file: FileRef, block: u32, version: u32, page: &PageBytes) {
+    pub fn put(&self, file: FileRef, block: u32, version: PageVersion, page: &PageBytes) {
         let place = self.place(file, block);
         let sequence = place.sequence.load(Relaxed);
         place.sequence.store(sequence.wrapping_add(1), Relaxed);
         fence(Release);
-        let values = [file.slot, file.incarnation, block, version];
+        let values = [file.slot, file.incarnation, block, version.word, version.reclaims];
         place.name.iter().zip(values).for_each(|(word, value)| word.store(value, Relaxed));
         place
             .page
@@ -54,11 +54,11 @@ impl Transit {
     }
 
     /// The library's half: copies the page of this version. False if it is not here; `page` may then hold any bytes.
-    pub fn take(&self, file: FileRef, block: u32, version: u32, page: &mut PageBytes) -> bool {
+    pub fn take(&self, file: FileRef, block: u32, version: PageVersion, page: &mut PageBytes) -> bool {
         let place = self.place(file, block);
         let sequence = place.sequence.load(Acquire);
         let name = place.name.each_ref().map(|word| word.load(Relaxed));
-        if !sequence.is_multiple_of(2) || name != [file.slot, file.incarnation, block, version] {
+        if !sequence.is_multiple_of(2) || name != [file.slot, file.incarnation, block, version.word, version.reclaims] {
             return false;
         }
         page.as_chunks_mut()
@@ -78,21 +78,23 @@ mod tests {
     #[test]
     fn only_the_page_of_the_same_file_block_and_version_is_taken() {
         const FILE: FileRef = FileRef { slot: 3, incarnation: 1 };
+        const VERSION: PageVersion = PageVersion { word: 2, reclaims: 0 };
         static TRANSIT: Transit = Transit(
             [const {
                 Place {
                     sequence: AtomicU32::new(0),
-                    name: [const { AtomicU32::new(0) }; 4],
+                    name: [const { AtomicU32::new(0) }; 5],
                     page: [const { AtomicU32::new(0) }; PAGE_WORDS],
                 }
             }; PLACES],
         );
         let (page, mut taken) = (core::array::from_fn(|at| (at % 251) as u8), [0; BLOCK_BYTES as usize]);
-        TRANSIT.put(FILE, 7, 2, &page);
-        assert!(TRANSIT.take(FILE, 7, 2, &mut taken) && taken == page);
-        assert!(!TRANSIT.take(FILE, 7, 3, &mut taken));
-        assert!(!TRANSIT.take(FileRef { incarnation: 3, ..FILE }, 7, 2, &mut taken));
-        TRANSIT.put(FILE, 7 + PLACES as u32, 2, &page);
-        assert!(!TRANSIT.take(FILE, 7, 2, &mut taken));
+        TRANSIT.put(FILE, 7, VERSION, &page);
+        assert!(TRANSIT.take(FILE, 7, VERSION, &mut taken) && taken == page);
+        assert!(!TRANSIT.take(FILE, 7, PageVersion { word: 3, ..VERSION }, &mut taken));
+        assert!(!TRANSIT.take(FILE, 7, PageVersion { reclaims: 2, ..VERSION }, &mut taken));
+        assert!(!TRANSIT.take(FileRef { incarnation: 3, ..FILE }, 7, VERSION, &mut taken));
+        TRANSIT.put(FILE, 7 + PLACES as u32, VERSION, &page);
+        assert!(!TRANSIT.take(FILE, 7, VERSION, &mut taken));
     }
 }

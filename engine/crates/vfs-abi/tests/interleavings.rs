@@ -411,3 +411,130 @@ fn request_for_a_dropped_file_leaves_its_successor_alone() {
     }
     holds_unless(5, rule, &[Plant::OwnerUnchecked]);
 }
+
+/// A world whose first file has a present block, and whose second has an absent one. The map has one chunk for both.
+fn two_files(plant: Option<Plant>) -> (Arc<World>, FileRef, FileRef) {
+    let (world, file) = World::new(plant);
+    let other = world.map().add_file(OTHER, 1, false, &Yield).unwrap();
+    world.write(0, file, COMMIT_LSN);
+    (world, file, other)
+}
+
+/// Evicts the block of the first file and reclaims its chunk. If that succeeds, the second file takes the chunk for a write,
+/// unless the first has taken it again.
+fn move_chunk(world: &Arc<World>, file: FileRef, other: FileRef) -> thread::JoinHandle<bool> {
+    let world = world.clone();
+    thread::spawn(move || {
+        let map = world.map();
+        world.evict(0, file);
+        let has_moved = map.reclaim(0, &Yield) && map.claim_write(other, 0, 1, true, &Yield).is_ok();
+        if has_moved {
+            world.put(1, NEW);
+            map.finish_write(other, 0, WriteOutcome::Evictable { horizon: 1 }, &Yield);
+        }
+        has_moved
+    })
+}
+
+/// A reader must take neither the present word of the chunk's next owner for its own, nor the lack of a word for version 0.
+#[test]
+fn reader_never_takes_the_hole_of_a_reclaimed_chunk_for_a_page() {
+    fn rule(plant: Option<Plant>) {
+        let (world, file) = World::new(plant);
+        let map = world.map();
+        let other = map.add_file(OTHER, 1, false, &Yield).unwrap();
+        // A new block that was written has version 0.
+        let file = map.open_file(&FILE, true, || true, &Yield).unwrap().filter(|new| *new != file).unwrap();
+        world.write(0, file, COMMIT_LSN);
+        let agent = move_chunk(&world, file, other);
+        if let Some(stamp) = map.stamp(file, 0, 1) {
+            let page = world.get(0);
+            if map.is_unchanged(file, 0, 1, stamp) {
+                assert_eq!(NEW, page);
+            }
+        }
+        agent.join().unwrap();
+    }
+    holds_unless(3, rule, &[Plant::ReclaimCountsOnlyAfter]);
+}
+
+/// The agent asks page servers with the horizon that it finds, and gives up copies by the word that it finds.
+#[test]
+fn look_at_a_block_never_finds_the_next_owner_of_its_chunk() {
+    fn rule(plant: Option<Plant>) {
+        let (world, file, other) = two_files(plant);
+        world.evict(0, file);
+        let agent = move_chunk(&world, file, other);
+        assert_eq!((Kind::Absent, COMMIT_LSN), (world.map().kind_of(file, 0), world.map().horizon_of(file, 0)));
+        assert!(agent.join().unwrap());
+    }
+    holds_unless(3, rule, &[Plant::ReclaimCountsOnlyBefore, Plant::ReclaimForgetsHorizon]);
+}
+
+/// A write that claimed a word of a reclaimed chunk would leave its block absent, and a fill would replace it.
+#[test]
+fn write_is_not_lost_in_a_reclaim() {
+    fn rule(plant: Option<Plant>) {
+        let (world, file, other) = two_files(plant);
+        let (map, agent) = (world.map(), move_chunk(&world, file, other));
+        // The write is refused while the other file has the only chunk.
+        let is_written = map.claim_write(file, 0, 1, true, &Yield).is_ok();
+        if is_written {
+            world.put(0, OLD);
+            map.finish_write(file, 0, WriteOutcome::Evictable { horizon: COMMIT_LSN + 1 }, &Yield);
+        }
+        let has_moved = agent.join().unwrap();
+        let expected = if is_written { (OLD, Kind::Present, false) } else { (0, Kind::Absent, true) };
+        assert_eq!(expected, (world.get(0), map.kind_of(file, 0), has_moved));
+    }
+    holds_unless(3, rule, &[Plant::ClaimKeepsNoChunk]);
+}
+
+/// A request claims a word of its own file, and has the horizon of the last write, whether or not the chunk was reclaimed before.
+#[test]
+fn request_is_not_lost_in_a_reclaim() {
+    fn rule(plant: Option<Plant>) {
+        let (world, file, other) = two_files(plant);
+        world.evict(0, file);
+        let (map, agent) = (world.map(), move_chunk(&world, file, other));
+        let is_requested = map.request(file, 0, 1, Purpose::Read, &Yield).is_ok();
+        assert_ne!(is_requested, agent.join().unwrap());
+        let expected = is_requested.then_some((COMMIT_LSN, Kind::Filling));
+        assert_eq!(expected, map.poll_request(&Yield).map(|request| (request.horizon, map.kind_of(file, 0))));
+    }
+    holds_unless(3, rule, &[Plant::ClaimKeepsNoChunk, Plant::ReclaimForgetsHorizon]);
+}
+
+/// A block that a replica's replay skips, or whose write is dropped, must be fetched with that change.
+#[test]
+fn raised_horizon_is_not_lost_in_a_reclaim() {
+    fn race(plant: Option<Plant>, raise: fn(BlockMap<'_>, FileRef) -> bool) {
+        let (world, file, other) = two_files(plant);
+        world.evict(0, file);
+        world.map().set_commit_lsn(COMMIT_LSN + 1);
+        let agent = move_chunk(&world, file, other);
+        let is_raised = raise(world.map(), file);
+        agent.join().unwrap();
+        assert_eq!(COMMIT_LSN + u64::from(is_raised), world.map().horizon_of(file, 0));
+    }
+    fn skip(map: BlockMap<'_>, file: FileRef) -> bool {
+        let claim = map.claim_skip(file, 0, false, &Yield);
+        claim.map(|claim| map.finish_skip(claim, Some(COMMIT_LSN + 1), &Yield)).is_some()
+    }
+    let mistakes = [Plant::ClaimKeepsNoChunk];
+    holds_unless(3, |plant| race(plant, skip), &mistakes);
+    holds_unless(3, |plant| race(plant, |map, file| map.drop_write(file, 0, COMMIT_LSN + 1, &Yield)), &mistakes);
+}
+
+/// A block that stayed absent would be fetched with its old rows when the file grows again.
+#[test]
+fn truncation_is_not_lost_in_a_reclaim() {
+    fn rule(plant: Option<Plant>) {
+        let (world, file, other) = two_files(plant);
+        let agent = move_chunk(&world, file, other);
+        world.map().truncate(file, 0, &Yield);
+        let of_other = if agent.join().unwrap() { Kind::Present } else { Kind::Absent };
+        assert_eq!([Kind::Pinned, of_other], [file, other].map(|file| world.map().kind_of(file, 0)));
+    }
+    holds_unless(3, rule, &[Plant::ClaimKeepsNoChunk]);
+}

@@ -21,7 +21,7 @@ use libc::{off_t, ssize_t};
 use std::time::{Duration, Instant};
 use vfs_abi::blocks::{
     BLOCK_BYTES, BlockMap, Blocked, EVICT_ALWAYS, FILE_BLOCKS_MAX, FileKey, FileRef, Hold, INIT_FORK, Kind, MAIN_FORK,
-    MapFull, Purpose, Requested, Signals, Word, WriteClaim, WriteOutcome,
+    MapFull, Purpose, Requested, Signals, Stamp, Word, WriteClaim, WriteOutcome,
 };
 use vfs_abi::{
     deferred::DeferredFiles,
@@ -91,7 +91,7 @@ impl Range {
 /// Where the pages are that a process has waited for.
 pub(crate) enum Brought {
     /// In the file, with this stamp.
-    Local(u64),
+    Local(Stamp),
     /// In the reader's buffer.
     Copied,
     /// The file was removed meanwhile.
@@ -222,11 +222,11 @@ impl Relations {
             if !self.map.is_current(file) {
                 return Ok(Brought::Gone);
             }
-            let word = self.map.word_of(file, first);
+            let (word, version) = self.map.word_and_version_of(file, first);
             // Without its page, the next request is an ordinary one: other pages could take the same place again and again.
             if let Some((transit, mut page)) = memory.take_if(|_| has_asked && word.kind() == Kind::Absent)
                 // SAFETY: the reader's buffer, which nothing else uses during the read.
-                && transit.take(file, first, word.version(), unsafe { page.as_mut() })
+                && transit.take(file, first, version, unsafe { page.as_mut() })
             {
                 self.map.mark_read(file, first, end);
                 return Ok(Brought::Copied);

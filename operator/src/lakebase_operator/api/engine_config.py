@@ -183,6 +183,7 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         "listen.metrics": "restart",
         "log_format": "restart",
         "page_service": "restart",
+        "page_service.block_map_bytes": "restart",
         "page_service.cache_bytes": "restart",
         "page_service.drop_writes": "restart",
         "page_service.evict": "restart",

@@ -12,14 +12,14 @@ use vfs_abi::blocks::{BLOCK_BYTES, Candidate, ClockHand, EvictRun, Lack, Reach};
 use super::{
     Cache,
     files::{available_bytes, is_whole, punch},
-    scratch,
+    map_room, scratch,
 };
 use crate::limits::Evict;
 
 /// How often the limits are checked even if no fill reports a full cache: PostgreSQL's writes fill the cache, too.
-const INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// How often the limits are checked after a check that found nothing to evict.
-const INTERVAL_NOTHING_EVICTED: Duration = Duration::from_secs(1);
+pub(super) const INTERVAL_NOTHING_EVICTED: Duration = Duration::from_secs(1);
 /// How long the clock waits for an upload of spilled blocks. Then it passes over blocks that need a copy, and so takes the blocks
 /// of other sessions from the cache, however often they are read.
 const UPLOAD_WAIT: Duration = Duration::from_secs(1);
@@ -30,9 +30,9 @@ const HEADROOM_BYTES: u64 = 256 << 20;
 /// Most blocks evicted at once.
 const PORTION_BLOCKS: u64 = 512;
 /// A portion also ends after this time. Scattered blocks need a hole each, and 512 of them would hold up all fills for 200 ms.
-const PORTION_TIME: Duration = Duration::from_millis(1);
+pub(super) const PORTION_TIME: Duration = Duration::from_millis(1);
 /// Pause between two portions. After a mere yield, the core would poll its sockets only once in four portions.
-const PORTION_PAUSE: Duration = Duration::from_micros(20);
+pub(super) const PORTION_PAUSE: Duration = Duration::from_micros(20);
 /// Blocks evicted when a write finds the disk full.
 const ROOM_BLOCKS: u64 = 2048;
 
@@ -64,12 +64,13 @@ pub(super) struct Position {
     rest: Option<Candidate>,
 }
 
-/// Wakes the eviction task ([`run`]) if the cache holds more blocks than its high watermark. Called after fills, and when
-/// PostgreSQL rings the doorbell.
+/// Wakes the eviction task ([`run`]) if the cache holds more blocks than its high watermark, and likewise the task for
+/// chunks. Called after fills, and when PostgreSQL rings the doorbell.
 pub(super) fn wake_if_over_limit(cache: &Cache) {
     if is_over_limit(cache) {
         cache.over_limit.set();
     }
+    map_room::wake_if_crowded(cache);
 }
 
 /// Whether the cache holds more blocks than its high watermark.
@@ -83,10 +84,12 @@ fn limit_bytes(cache: &Cache) -> u64 {
     cache.setup.limits.bytes_beside_maps(cache.setup.blocks.deferred().map_or(0, |files| files.table().map_blocks()))
 }
 
-/// Waits until the cache has room for the blocks of a fill. Many fills may arrive at once, before the eviction task has its turn.
+/// Waits until the cache and its map have room for the blocks of a fill. Many fills may arrive at once, before the eviction
+/// task has its turn.
 pub(super) async fn until_room_for(cache: &Cache, blocks: usize) {
     let limit = limit_bytes(cache) / BLOCK_BYTES;
-    let fits = || limit == 0 || cache.setup.blocks.map().present_blocks() + blocks as u64 <= limit;
+    let map = cache.setup.blocks.map();
+    let fits = || (limit == 0 || map.present_blocks() + blocks as u64 <= limit) && !map.lacks_chunks();
     if cache.setup.limits.evict == Evict::AsNeeded && !fits() {
         cache.wants_room.set(true);
         cache.over_limit.set();
@@ -244,7 +247,7 @@ pub(super) fn evict(
 }
 
 /// Frees the blocks of a claimed run, and ends the claim.
-fn evict_run(cache: &Rc<Cache>, run: &EvictRun) -> io::Result<()> {
+pub(super) fn evict_run(cache: &Rc<Cache>, run: &EvictRun) -> io::Result<()> {
     let map = cache.setup.blocks.map();
     let file = cache.files.borrow_mut().get(run.file, &run.key);
     let copied = file.and_then(|file| {
@@ -265,10 +268,10 @@ fn evict_run(cache: &Rc<Cache>, run: &EvictRun) -> io::Result<()> {
 
 /// Logs once why blocks cannot be evicted.
 #[derive(Default)]
-struct ErrorLog(bool);
+pub(super) struct ErrorLog(bool);
 
 impl ErrorLog {
-    fn note(&mut self, error: &io::Error) {
+    pub(super) fn note(&mut self, error: &io::Error) {
         if !std::mem::replace(&mut self.0, true) {
             tracing::error!(%error, "blocks cannot be given back to the file system: the cache will pass its limit");
         }

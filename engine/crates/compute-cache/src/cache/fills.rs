@@ -366,7 +366,7 @@ async fn fetch(
         if request.is_for_memory
             && let Ok(page) = pages.bytes[..].try_into()
         {
-            cache.setup.blocks.transit().put(request.file, request.block, request.claim.version(), page);
+            cache.setup.blocks.transit().put(request.file, request.block, request.version, page);
             cache.setup.blocks.map().give_up(request, &Futex);
             cache.setup.view.count_page_in_memory();
             return Ok(());

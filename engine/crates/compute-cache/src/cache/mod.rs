@@ -2,13 +2,14 @@
 //! while the page service lags.
 //!
 //! Runs on the pages thread (`pages.rs`). `vfs_abi::blocks` defines the states of a block and the order of their changes; this
-//! module does the work between two states. Read next: `fills.rs`, `eviction.rs`, `scratch.rs`.
+//! module does the work between two states. Read next: `fills.rs`, `eviction.rs`, `map_room.rs`, `scratch.rs`.
 
 mod eviction;
 pub mod files;
 mod fills;
 mod hot_fetch;
 mod lease;
+mod map_room;
 mod outage;
 mod queues;
 mod read_ahead;
@@ -105,6 +106,9 @@ pub struct Cache {
     /// Whether a fill waits for room, and the event of each eviction.
     wants_room: Cell<bool>,
     evicted: Event,
+    /// The number of chunks in use above which some are reclaimed, and the event that it is exceeded.
+    chunks_high: Cell<u32>,
+    map_crowded: Event,
     /// Set when the shard map was replaced, and when the cache ends.
     lease_due: Event,
     ended: Cell<bool>,
@@ -136,6 +140,8 @@ impl Cache {
             over_limit: Event::new(),
             wants_room: Cell::new(false),
             evicted: Event::new(),
+            chunks_high: Cell::new(u32::MAX),
+            map_crowded: Event::new(),
             lease_due: Event::new(),
             ended: Cell::new(false),
             ending: Event::new(),
@@ -143,6 +149,7 @@ impl Cache {
         });
         driver::spawn(fills::serve(cache.clone()));
         driver::spawn(eviction::run(cache.clone()));
+        driver::spawn(map_room::run(cache.clone()));
         driver::spawn(scratch::sweep(cache.clone()));
         driver::spawn(working_set::measure(cache.clone()));
         driver::spawn(watch(cache.clone()));
@@ -167,6 +174,7 @@ impl Cache {
         self.filled.set();
         self.over_limit.set();
         self.evicted.set();
+        self.map_crowded.set();
         self.scratch.changed.set();
         self.lease_due.set();
     }

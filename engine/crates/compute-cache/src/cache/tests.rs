@@ -234,7 +234,7 @@ impl Fixture {
         fs::create_dir_all(pgdata.join("base/5")).expect("created");
         let path = pgdata.join(relation_path(&KEY));
         File::create(&path).expect("created").set_len(u64::from(blocks) * 8192).expect("lengthened");
-        let shared = SharedBlocks::create(Layout::new(64, 64).expect("sizes")).expect("memory");
+        let shared = SharedBlocks::create(Layout::new(64, 1024).expect("sizes")).expect("memory");
         shared.map().initialise(BASE, BASE);
         let file = shared.map().add_file(KEY, blocks, false, &Futex).expect("room");
         let client = PageClient::new(client_config(shards));
@@ -247,6 +247,7 @@ impl Fixture {
             user: None,
             limits: CacheLimits {
                 cache_bytes,
+                block_map_bytes: 1024 * vfs_abi::blocks::CHUNK_BYTES,
                 evict: Evict::AsNeeded,
                 drop_writes: crate::DropWrites::Never,
                 fill_timeout,
@@ -756,6 +757,9 @@ fn agent_does_not_wait_for_the_map_lock() {
         fixture.request(16, 1000);
         wait_for("a read", || fixture.kinds(16..1000).iter().all(|kind| *kind == Kind::Present)).await;
         let blocks = fixture.cache.setup.blocks.clone();
+        // A claim that changes nothing takes the chunks of the next read, for which this thread would wait for the lock.
+        let claim = |block| blocks.map().claim_skip(fixture.file, block, false, &Futex);
+        (1024..2048).step_by(128).filter_map(claim).for_each(|claim| blocks.map().finish_skip(claim, None, &Futex));
         let ((locked, is_locked), (unlock, told)) = (channel(), channel());
         let holder = thread::spawn(move || {
             blocks.map().remove_file(&FileKey { relation: 1, ..KEY }, &Futex, |_| {

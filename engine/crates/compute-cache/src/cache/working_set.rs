@@ -26,7 +26,7 @@ use crate::view::WorkingSetQuery;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Chunks after which fills get a turn: half a GiB, or about 100 µs.
-const PORTION_CHUNKS: u32 = 32;
+const PORTION_CHUNKS: u32 = 512;
 const PORTION_PAUSE: Duration = Duration::from_micros(200);
 /// A sweep releases about this many ranges of blocks at most, and leaves the rest to the next sweep.
 const RELEASES_MAX: usize = 16_384;
@@ -36,7 +36,7 @@ const EXTENTS: u32 = CHUNK_BLOCKS / EXTENT_BLOCKS;
 /// Blocks that leave the kernel's cache.
 type Release = (FileKey, Range<u32>);
 
-/// When each extent was last read, by the number of its chunk: about 600 bytes for 16 MiB.
+/// When each extent was last read, by the number of its chunk: about 50 bytes for a MiB.
 #[derive(Default)]
 pub(super) struct WorkingSet {
     chunks: Vec<Reads>,
@@ -51,15 +51,15 @@ struct Reads {
     /// 0 for never.
     last_second: [u32; EXTENTS as usize],
     /// Marks that a sweep has taken, and that the eviction clock has not passed since.
-    owed_to_clock: u128,
+    owed_to_clock: u8,
     /// Extents that were released, and not read since.
-    released: u128,
+    released: u8,
 }
 
 impl Reads {
     const NONE: Reads = Reads { owner: None, last_second: [0; EXTENTS as usize], owed_to_clock: 0, released: 0 };
 
-    fn note(&mut self, marks: u128, second: u32) {
+    fn note(&mut self, marks: u8, second: u32) {
         self.released &= !marks;
         for extent in extents(marks) {
             self.last_second[extent as usize] = second;
@@ -67,7 +67,7 @@ impl Reads {
     }
 
     /// The extents that were read after `second`.
-    fn read_after(&self, second: u32) -> u128 {
+    fn read_after(&self, second: u32) -> u8 {
         let recent = self.last_second.iter().enumerate().filter(|(_, last)| **last > second);
         recent.fold(0, |mask, (extent, _)| mask | (1 << extent))
     }
@@ -87,7 +87,7 @@ impl WorkingSet {
     }
 
     /// Notes the marks that were taken from a chunk.
-    fn note(&mut self, chunk: u32, owner: ChunkOwner, marks: u128) -> &mut Reads {
+    fn note(&mut self, chunk: u32, owner: ChunkOwner, marks: u8) -> &mut Reads {
         let second = self.second;
         let reads = self.reads(chunk);
         if reads.owner.replace(owner).is_some_and(|before| before != owner) {
@@ -198,16 +198,16 @@ fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_secs()).unwrap_or(u32::MAX - 1)
 }
 
-fn extents(mask: u128) -> impl Iterator<Item = u32> {
+fn extents(mask: u8) -> impl Iterator<Item = u32> {
     runs(mask).flatten()
 }
 
 /// The ranges of neighbouring bits that are set.
-fn runs(mut mask: u128) -> impl Iterator<Item = Range<u32>> {
+fn runs(mut mask: u8) -> impl Iterator<Item = Range<u32>> {
     std::iter::from_fn(move || {
         let start = (mask != 0).then(|| mask.trailing_zeros())?;
         let end = start + (mask >> start).trailing_ones();
-        mask &= u128::MAX.checked_shl(end).unwrap_or(0);
+        mask &= u8::MAX.checked_shl(end).unwrap_or(0);
         Some(start..end)
     })
 }
@@ -223,8 +223,8 @@ mod tests {
 
     #[test]
     fn runs_are_the_neighbouring_bits() {
-        assert_eq!(vec![0..2, 4..5, 127..128], runs(0b1_0011 | (1 << 127)).collect::<Vec<_>>());
-        assert_eq!(Some(0..128), runs(u128::MAX).next());
+        assert_eq!(vec![0..2, 4..5, 7..8], runs(0b1001_0011).collect::<Vec<_>>());
+        assert_eq!(Some(0..8), runs(u8::MAX).next());
         assert_eq!(None, runs(0).next());
     }
 
@@ -241,25 +241,27 @@ mod tests {
         assert_eq!(0, set.note(3, other, 0).read_after(0));
     }
 
-    /// The first block and the length of each eviction from a chunk of which some extents are read again and again.
+    /// The first block and the length of each eviction from a file of which some extents are read again and again.
     fn evictions(sweeps: bool) -> Vec<(u32, u32)> {
-        let shared = SharedBlocks::create(Layout::new(4, 4).expect("sizes")).expect("memory");
+        let shared = SharedBlocks::create(Layout::new(4, 16).expect("sizes")).expect("memory");
         let map = shared.map();
         map.initialise(1 << 24, 1 << 24);
         let key = FileKey { tablespace: 1663, database: 5, relation: 16384, fork: 0, segment: 0 };
-        let file = map.add_file(key, CHUNK_BLOCKS, false, &Futex).expect("room");
-        for block in 0..CHUNK_BLOCKS {
+        let file = map.add_file(key, 16 * CHUNK_BLOCKS, false, &Futex).expect("room");
+        for block in 0..16 * CHUNK_BLOCKS {
             assert_eq!(Ok(WriteClaim::Claimed), map.claim_write(file, block, block + 1, true, &Futex));
             map.finish_write(file, block, WriteOutcome::Unlogged, &Futex);
         }
         let (mut set, mut hand) = (WorkingSet { second: 1, ..WorkingSet::default() }, ClockHand::default());
         let mut evicted = Vec::new();
         for turn in 0..200 {
-            for extent in (0..EXTENTS).filter(|extent| extent % 7 == 0 || (turn == 0 && extent % 3 == 0)) {
+            for extent in (0..16 * EXTENTS).filter(|extent| extent % 7 == 0 || (turn == 0 && extent % 3 == 0)) {
                 map.mark_read(file, extent * EXTENT_BLOCKS, extent * EXTENT_BLOCKS + 1);
             }
             let candidate = if sweeps {
-                set.note(0, map.owner_of(0).expect("in use"), map.take_read_marks(0));
+                for chunk in 0..16 {
+                    set.note(chunk, map.owner_of(chunk).expect("in use"), map.take_read_marks(chunk));
+                }
                 map.next_candidate_by(&mut hand, false, Reach::All, |chunk, at, mark| set.pass(chunk, at, mark))
             } else {
                 map.next_candidate(&mut hand, false, Reach::All)

@@ -2,16 +2,18 @@
 
 use super::{
     BlockMap, Candidate, Counters, Plant, Signals,
+    directory::Location,
     files::{FileKey, FileRef, MapFull},
     layout::{
         ASLEEP, CHUNK_BLOCKS, DOZING, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HELD, HIT_LANES, MAP_MAGIC, chunk, narrow, wide,
     },
+    read_marks::read_mark,
     ring::Wanted,
     sync::{
         AtomicU32,
         Ordering::{Acquire, Relaxed, Release, SeqCst},
     },
-    word::{Kind, Word},
+    word::{Kind, PageVersion, Word},
 };
 
 /// A block that PostgreSQL wants to read. The agent must choose the position that it asks the page service for *after* it took
@@ -31,13 +33,9 @@ pub struct FillRequest {
     pub is_for_memory: bool,
     /// The block's word while this request stands. Its flags say whether the agent has a copy.
     pub claim: Word,
+    /// What the reader will know the page by.
+    pub version: PageVersion,
     chunk: u32,
-}
-
-/// Word of a chunk, and bit in it, that marks the extent of a block as read.
-fn referenced(block: u32) -> (usize, u32) {
-    let extent = block % CHUNK_BLOCKS / EXTENT_BLOCKS;
-    (chunk::REFERENCED + extent as usize / 32, 1 << (extent % 32))
 }
 
 impl FillRequest {
@@ -64,10 +62,15 @@ impl<'a> BlockMap<'a> {
     /// # Errors
     /// No free chunk.
     pub fn keep_local(&self, file: FileRef, first: u32, end: u32, signals: &impl Signals) -> Result<(), MapFull> {
-        for block in first..end.min(FILE_BLOCKS_MAX) {
+        let end = end.min(FILE_BLOCKS_MAX);
+        for block in first..end {
             if let Some(chunk) = self.take_chunk(file, block, signals)? {
                 let word = self.chunk_block(chunk, block % CHUNK_BLOCKS);
                 word.store(Word(word.load(Relaxed)).with(Kind::Pinned).0, Relaxed);
+                // Only a gap in the middle of a chunk needs the words.
+                if block + 1 == end || (block + 1).is_multiple_of(CHUNK_BLOCKS) {
+                    self.reclaim(chunk, signals);
+                }
             }
         }
         Ok(())
@@ -104,8 +107,9 @@ impl<'a> BlockMap<'a> {
             let key = self.key_of(entry.slot);
             let index = entry.block % CHUNK_BLOCKS;
             let horizon = self.horizon_to_ask_for(entry.chunk, index);
+            let version = PageVersion { word: entry.claim.version(), reclaims: self.reclaims(entry.slot) };
             // Check last that the block is still claimed for this request: while it is, its chunk belongs to this file, so the
-            // key and the horizon read above are right.
+            // values read above are right.
             if self.chunk_block(entry.chunk, index).load(SeqCst) == entry.claim.0 {
                 return Some(FillRequest {
                     file,
@@ -115,6 +119,7 @@ impl<'a> BlockMap<'a> {
                     prefetch: entry.wanted == Wanted::Prefetch,
                     is_for_memory: entry.wanted == Wanted::ReadFromMemory,
                     claim: entry.claim,
+                    version,
                     chunk: entry.chunk,
                 });
             }
@@ -176,6 +181,7 @@ impl<'a> BlockMap<'a> {
             prefetch: true,
             is_for_memory: false,
             claim: claimed,
+            version: PageVersion { word: claimed.version(), ..request.version },
             ..*request
         };
         // Check the claim of `request` after claiming this block: while it stands, the chunk still belongs to the file.
@@ -208,8 +214,7 @@ impl<'a> BlockMap<'a> {
     /// hint of how far a reader has come. False if the map has no chunk for the block.
     pub fn was_read(&self, file: FileRef, block: u32) -> bool {
         let Some(chunk) = self.chunk_of(file, block) else { return false };
-        let (field, bit) = referenced(block);
-        self.chunk_word(chunk, field).load(Relaxed) & bit != 0
+        self.chunk_word(chunk, chunk::REFERENCED).load(Relaxed) & read_mark(block) != 0
     }
 
     /// Clears the read marks of the extents of `first..end`, so that [`BlockMap::was_read`] tells when a reader arrives there. To
@@ -218,8 +223,7 @@ impl<'a> BlockMap<'a> {
         let mut block = first;
         while block < end {
             if let Some(chunk) = self.chunk_of(file, block) {
-                let (field, bit) = referenced(block);
-                self.chunk_word(chunk, field).fetch_and(!bit, Relaxed);
+                self.take_marks(chunk, read_mark(block));
             }
             block += EXTENT_BLOCKS - block % EXTENT_BLOCKS;
         }
@@ -267,19 +271,26 @@ impl<'a> BlockMap<'a> {
 
     /// `not_modified_since` of a block: at or above every change of it that this compute has written.
     pub fn horizon_of(&self, file: FileRef, block: u32) -> u64 {
-        match self.chunk_of(file, block) {
+        let look = || match self.chunk_of(file, block) {
             Some(chunk) => self.horizon(chunk, block % CHUNK_BLOCKS / EXTENT_BLOCKS).load(SeqCst) & !HELD,
-            None => self.base_horizon(),
-        }
+            None => self.file_horizon(file.slot).load(SeqCst),
+        };
+        self.between_reclaims(file, look).0
     }
 
     /// The word of a block at this moment. `block` is below [`FILE_BLOCKS_MAX`].
     pub fn word_of(&self, file: FileRef, block: u32) -> Word {
-        match self.chunk_of(file, block) {
-            Some(chunk) => Word(self.chunk_block(chunk, block % CHUNK_BLOCKS).load(SeqCst)),
-            None if self.is_absent_without_chunk(file, block) => Word::of(Kind::Absent, 0),
-            None => Word::of(Kind::Pinned, 0),
-        }
+        self.word_and_version_of(file, block).0
+    }
+
+    /// As [`BlockMap::word_of`], with the version that a page in transit must have.
+    pub fn word_and_version_of(&self, file: FileRef, block: u32) -> (Word, PageVersion) {
+        let (word, reclaims) = self.between_reclaims(file, || match self.locate(file, block) {
+            Location::Chunk(chunk) => Word(self.chunk_block(chunk, block % CHUNK_BLOCKS).load(SeqCst)),
+            Location::Absent => Word::of(Kind::Absent, 0),
+            Location::Local => Word::of(Kind::Pinned, 0),
+        });
+        (word, PageVersion { word: word.version(), reclaims })
     }
 
     /// The state of a block at this moment.
@@ -303,7 +314,8 @@ impl<'a> BlockMap<'a> {
             prefetches_dropped: get(wide::PREFETCHES_DROPPED),
             failures: get(wide::FAILURES),
             present: get(wide::PRESENT),
-            chunks: self.narrow(narrow::CHUNKS_USED).load(Relaxed).into(),
+            chunks: self.chunks_in_use().into(),
+            reclaims: get(wide::RECLAIMS),
         }
     }
 }

@@ -9,9 +9,6 @@ use super::{
     word::{Kind, Word},
 };
 
-/// Longest run of blocks that is evicted at once: 2 MiB, so that a write waits for one short hole punch only.
-const RUN_BLOCKS_MAX: u32 = 256;
-
 /// What would be lost if a block were evicted without a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lack {
@@ -63,7 +60,7 @@ impl Reach {
     }
 }
 
-/// Blocks that may be evicted unless they have changed since. All lie in one chunk.
+/// Blocks that may be evicted unless they have changed since. All lie in one chunk, so a write waits for one short hole punch only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     chunk: u32,
@@ -80,6 +77,10 @@ impl Candidate {
 
     pub(super) fn of_block(chunk: u32, index: u32) -> Candidate {
         Candidate { chunk, index, end: index + 1, reach: Reach::Lasting }
+    }
+
+    pub(super) fn of_chunk(chunk: u32) -> Candidate {
+        Candidate { chunk, index: 0, end: CHUNK_BLOCKS, reach: Reach::Served }
     }
 }
 
@@ -111,11 +112,11 @@ impl BlockMap<'_> {
         self.narrow(narrow::WRITE_LIMIT).store(blocks, Relaxed);
     }
 
-    /// Whether the cache has reached that limit.
+    /// Whether the cache has reached that limit, or the map that of its chunks.
     #[inline]
     pub fn is_full(&self) -> bool {
         let limit = self.narrow(narrow::WRITE_LIMIT).load(Relaxed);
-        limit != 0 && self.wide(wide::PRESENT).load(SeqCst) >= u64::from(limit)
+        limit != 0 && self.wide(wide::PRESENT).load(SeqCst) >= u64::from(limit) || self.lacks_chunks()
     }
 
     /// Wakes the writes that wait for room, if there is some.
@@ -167,7 +168,7 @@ impl BlockMap<'_> {
     ) -> Option<Candidate> {
         let mut is_cold = |chunk, extent| {
             self.has_blocks_within(chunk, extent, reach)
-                && (hurry || !was_read(chunk, extent, self.take_read_mark(chunk, extent)))
+                && (hurry || !was_read(chunk, extent, self.take_marks(chunk, 1 << extent) != 0))
         };
         let chunks = self.chunks_ever_used();
         let mut extents_left = u64::from(chunks) * u64::from(CHUNK_EXTENTS);
@@ -192,7 +193,7 @@ impl BlockMap<'_> {
             // Take neighbouring extents along: small holes would fragment the file.
             let mut end = extent + 1;
             hand.extent = end;
-            while end < CHUNK_EXTENTS && (end - extent) * EXTENT_BLOCKS < RUN_BLOCKS_MAX {
+            while end < CHUNK_EXTENTS {
                 // Move the clock hand past the extent first: `is_cold` clears its read mark, so the next call would evict a
                 // recently read extent at once.
                 hand.extent = end + 1;
@@ -214,13 +215,6 @@ impl BlockMap<'_> {
             word.takes_room() && reach.takes(self.lack(chunk, index, word))
         };
         (first..first + EXTENT_BLOCKS).any(may_go)
-    }
-
-    /// Whether an extent has a read mark; clears it.
-    fn take_read_mark(&self, chunk: u32, extent: u32) -> bool {
-        let marks = self.chunk_word(chunk, chunk::REFERENCED + extent as usize / 32);
-        let bit = 1 << (extent % 32);
-        marks.load(Relaxed) & bit != 0 && marks.fetch_and(!bit, Relaxed) & bit != 0
     }
 
     /// Claims the next run of blocks of `candidate` for eviction and removes it from `candidate`. `None`: no block is left.

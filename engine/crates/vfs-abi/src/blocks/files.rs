@@ -1,9 +1,12 @@
 //! File slots and chunks, which the map's lock protects. Under the lock, block words change only when a chunk is taken or given
 //! back.
 
+use core::ops::Range;
+
 use super::{
     BlockMap, Plant, Signals,
-    layout::{CHUNK_BLOCKS, CHUNK_EXTENTS, FILE_BLOCKS_MAX, FILE_CHUNKS, chunk, narrow, slot, wide},
+    directory::{Entry, Location},
+    layout::{CHUNK_BLOCKS, CHUNK_EXTENTS, FILE_BLOCKS_MAX, chunk, narrow, slot, wide},
     sync::{
         AtomicU32,
         Ordering::{Acquire, Relaxed, Release, SeqCst},
@@ -44,7 +47,7 @@ pub struct FileRef {
 pub enum MapFull {
     #[error("the block map is full: {0} files")]
     Files(u32),
-    #[error("the block map is full: {0} chunks of 16 MiB")]
+    #[error("the block map is full: {0} chunks of 1 MiB")]
     Chunks(u32),
     #[error("a relation file of {0} blocks is longer than 1 GiB")]
     FileTooLong(u32),
@@ -60,7 +63,7 @@ impl FileKey {
 }
 
 /// Guard of the map's lock, a futex word with the usual three values. Dropping the guard frees the lock.
-struct Locked<'m, 'a, S: Signals> {
+pub(super) struct Locked<'m, 'a, S: Signals> {
     map: &'m BlockMap<'a>,
     signals: &'m S,
 }
@@ -68,6 +71,8 @@ struct Locked<'m, 'a, S: Signals> {
 const FREE: u32 = 0;
 const HELD: u32 = 1;
 const CONTENDED: u32 = 2;
+/// How often a process that must not wait looks at the lock: about a microsecond, in which a running holder takes a chunk.
+const LOCK_LOOKS: u32 = if cfg!(feature = "loom") { 1 } else { 64 };
 
 impl<S: Signals> Drop for Locked<'_, '_, S> {
     fn drop(&mut self) {
@@ -92,9 +97,14 @@ impl<'a> BlockMap<'a> {
         })
     }
 
-    /// Takes the lock if it is free.
-    fn try_lock<'m, S: Signals>(&'m self, signals: &'m S) -> Option<Locked<'m, 'a, S>> {
-        let taken = self.narrow(narrow::LOCK).compare_exchange(FREE, HELD, SeqCst, Relaxed).is_ok();
+    /// Takes the lock if it is free within a moment.
+    pub(super) fn try_lock<'m, S: Signals>(&'m self, signals: &'m S) -> Option<Locked<'m, 'a, S>> {
+        let taken = (0..LOCK_LOOKS).any(|look| {
+            if look > 0 {
+                core::hint::spin_loop();
+            }
+            self.narrow(narrow::LOCK).compare_exchange(FREE, HELD, SeqCst, Relaxed).is_ok()
+        });
         // Create the guard only if the lock was taken: dropping it frees the lock.
         taken.then(|| Locked { map: self, signals })
     }
@@ -112,31 +122,23 @@ impl<'a> BlockMap<'a> {
         self.narrow(self.layout.blocks() + chunk as usize * CHUNK_BLOCKS as usize + index as usize)
     }
 
-    /// Makes the first `absent` blocks of a chunk absent, and the others pinned. The caller holds the lock.
-    fn reset_blocks(&self, chunk: u32, absent: u32) {
+    /// Makes these blocks of a chunk absent, and the others pinned. The caller holds the lock.
+    fn reset_blocks(&self, chunk: u32, absent: &Range<u32>) {
         for index in 0..CHUNK_BLOCKS {
             // Continue the versions of the chunk's last owner, so that late replies to requests of that owner do not match.
-            let kind = if index < absent { Kind::Absent } else { Kind::Pinned };
+            let kind = if absent.contains(&index) { Kind::Absent } else { Kind::Pinned };
             let word = self.chunk_block(chunk, index);
             let old = Word(word.load(Relaxed));
-            if old.kind() != kind {
-                word.store(old.next(kind).0, Relaxed);
+            if old.kind() != kind || old.is_spilled() {
+                // A process that still looks at the chunk for its last owner, and sees this word, must see the reclaim, too.
+                word.store(old.next(kind).without_flags().0, Release);
             }
         }
-    }
-
-    fn directory(&self, slot: u32, ordinal: u32) -> &'a AtomicU32 {
-        self.narrow(self.layout.directories() + slot as usize * FILE_CHUNKS as usize + ordinal as usize)
     }
 
     fn bucket(&self, key: &FileKey) -> &'a AtomicU32 {
         let index = key.hash() as usize & (self.layout.bucket_count() - 1);
         self.narrow(self.layout.buckets() + index)
-    }
-
-    /// The chunk that holds `block` of a file, if it has one. `block` is below [`FILE_BLOCKS_MAX`].
-    pub(super) fn chunk_of(&self, file: FileRef, block: u32) -> Option<u32> {
-        self.directory(file.slot, block / CHUNK_BLOCKS).load(Acquire).checked_sub(1)
     }
 
     /// Whether the slot still holds the file that this reference was made for.
@@ -249,7 +251,8 @@ impl<'a> BlockMap<'a> {
         unlink(file.is_some())
     }
 
-    /// The chunk that holds `block`; the file gets a free one if it has none there. `None`: the file is gone.
+    /// The chunk that holds `block`; the file gets a free one if it has none there. `None`: the file is gone. The caller keeps the
+    /// file's chunks ([`BlockMap::keep_chunks`]).
     ///
     /// # Errors
     /// No free chunk.
@@ -277,18 +280,22 @@ impl<'a> BlockMap<'a> {
         }
     }
 
-    /// Whether `block`, which lies in no chunk, is absent.
-    pub(super) fn is_absent_without_chunk(&self, file: FileRef, block: u32) -> bool {
-        block < self.slot_word(file.slot, slot::ABSENT_BELOW).load(Acquire)
-    }
-
-    /// Lowers `absent_below` of a file, the length up to which its blocks without a chunk are absent.
-    pub(super) fn lower_absent_below(&self, file: FileRef, blocks: u32, signals: &impl Signals) {
-        // The lock keeps `take_chunk` from reading the old value meanwhile.
+    /// Makes the blocks of a file from `blocks` on pinned, as far as they have no chunk. False: the file is gone.
+    pub(super) fn cut_directory(&self, file: FileRef, blocks: u32, signals: &impl Signals) -> bool {
+        // The lock keeps `take_chunk` from reading the old values meanwhile.
         let _locked = self.lock(signals);
-        if self.is_current(file) {
-            self.slot_word(file.slot, slot::ABSENT_BELOW).fetch_min(blocks, SeqCst);
+        if !self.is_current(file) {
+            return false;
         }
+        self.slot_word(file.slot, slot::ABSENT_BELOW).fetch_min(blocks, SeqCst);
+        for ordinal in self.touched_ordinals(file, blocks / CHUNK_BLOCKS) {
+            let directory = self.directory(file.slot, ordinal);
+            if let Entry::Absent(absent) = Entry::of(directory.load(Relaxed)) {
+                let end = absent.end.min(blocks.saturating_sub(ordinal * CHUNK_BLOCKS));
+                directory.store(Entry::Absent(absent.start.min(end)..end).word(), SeqCst);
+            }
+        }
+        true
     }
 }
 
@@ -307,8 +314,7 @@ impl<S: Signals> Locked<'_, '_, S> {
 
     /// Whether the map knows nothing of the file's blocks, as with a file that was just created.
     fn is_untouched(&self, file: FileRef) -> bool {
-        !self.map.is_absent_without_chunk(file, 0)
-            && (0..FILE_CHUNKS).all(|ordinal| self.map.directory(file.slot, ordinal).load(Relaxed) == 0)
+        self.map.locate(file, 0) == Location::Local && self.map.touched_ordinals(file, 0).is_empty()
     }
 
     /// Takes an entry from the free list, or else one that was never used.
@@ -340,6 +346,8 @@ impl<S: Signals> Locked<'_, '_, S> {
         set(slot::FORK, key.fork);
         set(slot::SEGMENT, key.segment);
         set(slot::ABSENT_BELOW, absent_below);
+        set(slot::ORDINALS, 0);
+        map.file_horizon(slot).store(map.base_horizon(), Release);
         let mut firsts =
             [MAIN_FORK, INIT_FORK].into_iter().filter_map(|fork| self.find(&FileKey { fork, segment: 0, ..*key }));
         let unlogged = unlogged || key.fork == INIT_FORK || firsts.any(|file| map.is_of_unlogged_relation(file.slot));
@@ -379,21 +387,21 @@ impl<S: Signals> Locked<'_, '_, S> {
             link = map.slot_word(before, slot::NEXT);
         }
         link.store(next, Relaxed);
-        for ordinal in 0..FILE_CHUNKS {
+        for ordinal in map.touched_ordinals(file, 0) {
             let directory = map.directory(file.slot, ordinal);
-            if let Some(chunk) = directory.load(Relaxed).checked_sub(1) {
+            if let Entry::Chunk(chunk) = Entry::of(directory.load(Relaxed)) {
                 for index in 0..CHUNK_BLOCKS {
                     map.settle(map.chunk_block(chunk, index), self.signals);
                 }
-                directory.store(0, Release);
                 self.give_chunk(chunk);
             }
+            directory.store(Entry::Untouched.word(), Release);
         }
         map.slot_word(file.slot, slot::NEXT).store(map.narrow(narrow::FILES_FREE).load(Relaxed), Relaxed);
         map.narrow(narrow::FILES_FREE).store(file.slot + 1, Relaxed);
     }
 
-    fn give_chunk(&self, chunk: u32) {
+    pub(super) fn give_chunk(&self, chunk: u32) {
         let map = self.map;
         map.chunk_word(chunk, chunk::INCARNATION).store(0, SeqCst);
         map.chunk_word(chunk, chunk::NEXT).store(map.narrow(narrow::CHUNKS_FREE).load(Relaxed), Relaxed);
@@ -408,28 +416,30 @@ impl<S: Signals> Locked<'_, '_, S> {
             return Ok(None);
         }
         let directory = map.directory(file.slot, ordinal);
-        if let Some(chunk) = directory.load(Acquire).checked_sub(1) {
-            return Ok(Some(chunk));
-        }
+        let absent = match Entry::of(directory.load(Acquire)) {
+            Entry::Chunk(chunk) => return Ok(Some(chunk)),
+            Entry::Absent(blocks) => blocks,
+            Entry::Untouched => {
+                0..map.slot_word(file.slot, slot::ABSENT_BELOW).load(SeqCst).saturating_sub(ordinal * CHUNK_BLOCKS)
+            }
+        };
         let chunks_max = map.layout.chunks_max();
         let next_of = |chunk| map.chunk_word(chunk, chunk::NEXT).load(Relaxed);
         let chunk = self
             .take(narrow::CHUNKS_FREE, narrow::CHUNKS_HIGH, chunks_max, next_of)
             .ok_or(MapFull::Chunks(chunks_max))?;
         map.narrow(narrow::CHUNKS_USED).fetch_add(1, Relaxed);
-        let absent_below = map.slot_word(file.slot, slot::ABSENT_BELOW).load(SeqCst);
-        map.reset_blocks(chunk, absent_below.saturating_sub(ordinal * CHUNK_BLOCKS));
-        let base_horizon = map.base_horizon();
+        map.reset_blocks(chunk, &absent);
+        let horizon = map.file_horizon(file.slot).load(Relaxed);
         for extent in 0..CHUNK_EXTENTS {
-            map.horizon(chunk, extent).store(base_horizon, Relaxed);
+            map.horizon(chunk, extent).store(horizon, Release);
         }
-        for word in 0..CHUNK_EXTENTS.div_ceil(32) {
-            map.chunk_word(chunk, chunk::REFERENCED + word as usize).store(0, Relaxed);
-        }
+        map.chunk_word(chunk, chunk::REFERENCED).store(chunk::WAS_READ, Relaxed);
         map.chunk_word(chunk, chunk::SLOT).store(file.slot, Relaxed);
         map.chunk_word(chunk, chunk::ORDINAL).store(ordinal, Relaxed);
         map.chunk_word(chunk, chunk::INCARNATION).store(file.incarnation, SeqCst);
-        directory.store(chunk + 1, Release);
+        map.slot_word(file.slot, slot::ORDINALS).fetch_max(ordinal + 1, Release);
+        directory.store(Entry::Chunk(chunk).word(), Release);
         Ok(Some(chunk))
     }
 }

@@ -3,17 +3,18 @@
 use super::sync::{AtomicU64, Ordering::Acquire};
 
 /// First word of the region: `LBBLK` and the version of the layout.
-pub const MAP_MAGIC: u64 = u64::from_le_bytes(*b"LBBLK\0\0\x02");
+pub const MAP_MAGIC: u64 = u64::from_le_bytes(*b"LBBLK\0\0\x03");
 
 /// Bytes of a block: `BLCKSZ` of every packaged PostgreSQL.
 pub const BLOCK_BYTES: u64 = 8192;
 
-/// Blocks of a chunk: 16 MiB of a file. The loom model uses small chunks, since it visits every word.
-pub const CHUNK_BLOCKS: u32 = if cfg!(feature = "loom") { 2 } else { 2048 };
+/// Blocks of a chunk: 1 MiB of a file. A single cached block needs a whole chunk, and so does each small file. The loom model uses
+/// still smaller chunks, since it visits every word.
+pub const CHUNK_BLOCKS: u32 = if cfg!(feature = "loom") { 2 } else { 128 };
 /// Blocks that share a horizon: 128 KiB.
 pub const EXTENT_BLOCKS: u32 = if cfg!(feature = "loom") { 2 } else { 16 };
 /// Chunks of a file; together 1 GiB, PostgreSQL's segment of a relation (`RELSEG_SIZE`).
-pub const FILE_CHUNKS: u32 = if cfg!(feature = "loom") { 1 } else { 64 };
+pub const FILE_CHUNKS: u32 = if cfg!(feature = "loom") { 1 } else { 1024 };
 pub const FILE_BLOCKS_MAX: u32 = FILE_CHUNKS * CHUNK_BLOCKS;
 /// Longest queue of requests to the agent; a power of two. When the ring is full, reads wait and prefetches are dropped.
 pub const RING_ENTRIES: u32 = if cfg!(feature = "loom") { 4 } else { 4096 };
@@ -27,11 +28,16 @@ pub const HELD_BY_VACUUMS: u64 = 1 << 62;
 pub const HELD: u64 = HELD_BY_TRANSACTIONS | HELD_BY_VACUUMS;
 
 pub const CHUNK_EXTENTS: u32 = CHUNK_BLOCKS / EXTENT_BLOCKS;
+/// Memory of a chunk: its horizons, its head and its words.
+pub const CHUNK_BYTES: u64 = 8 * CHUNK_EXTENTS as u64 + 4 * (chunk::WORDS as u64 + CHUNK_BLOCKS as u64);
 
-/// Most files of a map: with more, the table of slots would need over 1.3 GB.
+/// Entries of each file in the first tier of directories: one cache line.
+const FIRST_TIER_ENTRIES: u32 = if cfg!(feature = "loom") { 1 } else { 16 };
+
+/// Most files of a map: with more, their tables would need over 17 GB of address space.
 const FILES_LIMIT: u32 = 1 << 22;
-/// Most chunks of a map: 64 TiB of blocks that were touched.
-const CHUNKS_LIMIT: u32 = 1 << 22;
+/// Most chunks of a map: 64 TiB of files.
+const CHUNKS_LIMIT: u32 = 1 << 26;
 
 /// Words of 64 bits in the header.
 pub mod wide {
@@ -53,7 +59,8 @@ pub mod wide {
     pub const VACUUMS_HELD_LSN: usize = 15;
     /// Start of the counters of cache hits. Each takes a cache line of 8 words, so that processors do not contend.
     pub const HITS: usize = 16;
-    pub const HEADER: usize = HITS + 8 * super::HIT_LANES;
+    pub const RECLAIMS: usize = HITS + 8 * super::HIT_LANES;
+    pub const HEADER: usize = RECLAIMS + 8;
 }
 
 /// Words of 32 bits in the header. Each group has a cache line of its own.
@@ -70,6 +77,8 @@ pub mod narrow {
     pub const WRITE_LIMIT: usize = 33;
     /// Rises when an eviction has brought the cache below that limit.
     pub const ROOM: usize = 34;
+    /// The number of chunks in use at which writes wait, too; 0 for none.
+    pub const CHUNK_LIMIT: usize = 35;
     pub const RING_TAIL: usize = 48;
     pub const RING_HEAD: usize = 64;
     pub const RING_WAITERS: usize = 65;
@@ -108,6 +117,11 @@ pub mod slot {
     pub const INCARNATION: usize = 6;
     pub const ABSENT_BELOW: usize = 7;
     pub const UNLOGGED: usize = 8;
+    /// The directory's entries from this one on are untouched.
+    pub const ORDINALS: usize = 9;
+    /// These two are explained in `reclaim.rs`. They belong to the slot, and go on from file to file.
+    pub const KEEPERS: usize = 10;
+    pub const RECLAIMS: usize = 11;
     pub const WORDS: usize = 16;
 }
 
@@ -119,12 +133,14 @@ pub mod chunk {
     pub const ORDINAL: usize = 2;
     /// Next chunk of the free list, plus 1.
     pub const NEXT: usize = 3;
-    /// One bit for each extent that was read since the eviction clock last passed it.
+    /// One bit for each extent that was read since the eviction clock last passed it, and [`WAS_READ`].
     pub const REFERENCED: usize = 4;
+    /// Flag: the chunk was read since the agent last looked for chunks to reclaim.
+    pub const WAS_READ: u32 = 1 << 31;
     pub const WORDS: usize = 8;
 }
 
-const _: () = assert!(CHUNK_EXTENTS.div_ceil(32) as usize + chunk::REFERENCED <= chunk::WORDS);
+const _: () = assert!(CHUNK_EXTENTS <= u8::BITS);
 const _: () = assert!(RING_ENTRIES.is_power_of_two());
 
 /// The two sizes of a region, and the offsets that follow from them.
@@ -150,10 +166,10 @@ pub enum LayoutFault {
 pub const HEADER_WORDS: usize = 3;
 
 impl Layout {
-    /// A region for this many files and chunks (16 MiB of blocks each). Only the pages of it that are touched take memory.
+    /// A region for this many files and chunks (1 MiB of blocks each). Only the pages of it that are touched take memory.
     ///
     /// # Errors
-    /// A number is 0 or above 2^22.
+    /// A number is 0, or above 2^22 files or 2^26 chunks.
     pub fn new(files_max: u32, chunks_max: u32) -> Result<Layout, LayoutFault> {
         if (1..=FILES_LIMIT).contains(&files_max) && (1..=CHUNKS_LIMIT).contains(&chunks_max) {
             Ok(Layout { files_max, chunks_max })
@@ -191,7 +207,7 @@ impl Layout {
 
     /// Number of 64-bit words, which start the region.
     pub fn wide_words(self) -> usize {
-        wide::HEADER + self.chunks_max as usize * CHUNK_EXTENTS as usize
+        self.file_horizons() + self.files_max as usize
     }
 
     /// Number of 32-bit words, which follow the 64-bit ones.
@@ -206,6 +222,11 @@ impl Layout {
     /// Index of the first horizon among the 64-bit words.
     pub(super) fn horizons(self) -> usize {
         wide::HEADER
+    }
+
+    /// Index of the first file's horizon among the 64-bit words.
+    pub(super) fn file_horizons(self) -> usize {
+        self.horizons() + self.chunks_max as usize * CHUNK_EXTENTS as usize
     }
 
     /// Index of the first ring entry among the 32-bit words; the tables below follow it.
@@ -226,9 +247,18 @@ impl Layout {
         self.buckets() + self.bucket_count()
     }
 
-    /// Index of the first file's directory, which names the chunk of each 16 MiB of a file.
     pub(super) fn directories(self) -> usize {
         self.slots() + self.files_max as usize * slot::WORDS
+    }
+
+    /// Index of the entry for a file's MiB number `ordinal`.
+    ///
+    /// Entries lie in tiers: the first 16 of all files, then their next 16, 32, 64 and so on. So small files share pages of memory.
+    #[inline]
+    pub(super) fn directory_entry(self, slot: u32, ordinal: u32) -> usize {
+        let first = if ordinal < FIRST_TIER_ENTRIES { 0 } else { 1 << ordinal.ilog2() };
+        let [first, width] = [first, first.max(FIRST_TIER_ENTRIES)].map(|entries| entries as usize);
+        self.directories() + self.files_max as usize * first + slot as usize * width + (ordinal as usize - first)
     }
 
     pub(super) fn chunk_heads(self) -> usize {

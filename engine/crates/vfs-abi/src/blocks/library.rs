@@ -5,10 +5,12 @@
 
 use super::{
     BlockMap, Hold, Plant, Reach, Signals,
+    directory::Location,
     files::{FileRef, MapFull},
     layout::{
         ASLEEP, CHUNK_BLOCKS, DOZING, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HIT_LANES, RING_ENTRIES, chunk, narrow, wide,
     },
+    read_marks::read_mark,
     ring::{RingEntry, Wanted},
     sync::{
         AtomicU32,
@@ -36,6 +38,15 @@ pub struct Requested {
     pub ring: bool,
     /// Set if the ring was too full to request every absent block. The number is the argument of [`BlockMap::wait_for_ring`].
     pub ring_full: Option<u32>,
+}
+
+/// The state of a range of local blocks before a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The file's count of reclaims.
+    reclaims: u32,
+    /// The sum of the blocks' versions, each of which only rises between two reclaims.
+    versions: u64,
 }
 
 /// Why a block cannot be read yet.
@@ -95,30 +106,30 @@ impl<'a> BlockMap<'a> {
     }
 
     /// Stamp of a range whose blocks are all local. Take it before a read and pass it to [`BlockMap::is_unchanged`] after the
-    /// read. It is the sum of the blocks' versions, each of which only rises.
+    /// read.
     #[inline]
-    pub fn stamp(&self, file: FileRef, first: u32, end: u32) -> Option<u64> {
-        let mut sum = 0u64;
+    pub fn stamp(&self, file: FileRef, first: u32, end: u32) -> Option<Stamp> {
+        let mut stamp = Stamp { reclaims: self.reclaims(file.slot), versions: 0 };
         for block in Self::clamp(first, end) {
-            match self.word(file, block) {
-                Some(word) => {
-                    let word = Word(word.load(Acquire));
+            match self.locate(file, block) {
+                Location::Chunk(chunk) => {
+                    let word = Word(self.chunk_block(chunk, block % CHUNK_BLOCKS).load(Acquire));
                     if !word.kind().is_readable() {
                         return None;
                     }
-                    sum += u64::from(word.version());
+                    stamp.versions += u64::from(word.version());
                 }
-                None if self.is_absent_without_chunk(file, block) => return None,
-                None => {}
+                Location::Absent => return None,
+                Location::Local => {}
             }
         }
-        Some(sum)
+        Some(stamp)
     }
 
     /// Whether the bytes read since `stamp` are those of the blocks: no version has changed. A concurrent write by PostgreSQL
     /// does not change the version of a local block: the read may see it or not, as on a plain file.
     #[inline]
-    pub fn is_unchanged(&self, file: FileRef, first: u32, end: u32, stamp: u64) -> bool {
+    pub fn is_unchanged(&self, file: FileRef, first: u32, end: u32, stamp: Stamp) -> bool {
         // An acquiring load orders only later accesses. Without this fence arm64 could load the versions before the file's bytes,
         // and so miss an eviction. On x86-64 the fence is no instruction.
         core::sync::atomic::fence(Acquire);
@@ -128,7 +139,7 @@ impl<'a> BlockMap<'a> {
                 sum += u64::from(Word(word.load(Acquire)).version());
             }
         }
-        sum == stamp
+        sum == stamp.versions && self.reclaims(file.slot) == stamp.reclaims
     }
 
     /// Counts `blocks` as read without waiting, and marks their extents as read for the eviction clock. `lane`, the number of the
@@ -145,12 +156,10 @@ impl<'a> BlockMap<'a> {
         let mut block = first;
         while block < end.min(FILE_BLOCKS_MAX) {
             if let Some(chunk) = self.chunk_of(file, block) {
-                let extent = block % CHUNK_BLOCKS / EXTENT_BLOCKS;
-                let word = self.chunk_word(chunk, chunk::REFERENCED + extent as usize / 32);
-                let bit = 1 << (extent % 32);
-                // The bit is mostly set already: a load shares the cache line, a store would take it from other processors.
-                if word.load(Relaxed) & bit == 0 {
-                    word.fetch_or(bit, Relaxed);
+                let (word, bits) = (self.chunk_word(chunk, chunk::REFERENCED), read_mark(block) | chunk::WAS_READ);
+                // The bits are mostly set already: a load shares the cache line, a store would take it from other processors.
+                if word.load(Relaxed) & bits != bits {
+                    word.fetch_or(bits, Relaxed);
                 }
             }
             block += EXTENT_BLOCKS - block % EXTENT_BLOCKS;
@@ -177,8 +186,9 @@ impl<'a> BlockMap<'a> {
         let mut pushed = 0;
         let mut full = None;
         let reserve = if purpose == Purpose::Prefetch { RING_ENTRIES / 4 } else { 0 };
+        let _kept = self.keep_chunks(file, signals);
         for block in Self::clamp(first, end) {
-            if self.chunk_of(file, block).is_none() && !self.is_absent_without_chunk(file, block) {
+            if self.locate(file, block) == Location::Local {
                 continue;
             }
             let chunk = match purpose {
@@ -259,12 +269,15 @@ impl<'a> BlockMap<'a> {
 
     /// The first block of the range that cannot be read yet, and why; `None` if all are local.
     pub fn blocked(&self, file: FileRef, first: u32, end: u32) -> Option<(u32, Blocked<'a>)> {
+        self.between_reclaims(file, || self.first_blocked(file, first, end)).0
+    }
+
+    fn first_blocked(&self, file: FileRef, first: u32, end: u32) -> Option<(u32, Blocked<'a>)> {
         for block in Self::clamp(first, end) {
-            let Some(word) = self.word(file, block) else {
-                if self.is_absent_without_chunk(file, block) {
-                    return Some((block, Blocked::Unclaimed));
-                }
-                continue;
+            let word = match self.locate(file, block) {
+                Location::Chunk(chunk) => self.chunk_block(chunk, block % CHUNK_BLOCKS),
+                Location::Absent => return Some((block, Blocked::Unclaimed)),
+                Location::Local => continue,
             };
             let seen = word.load(SeqCst);
             return Some(match Word(seen).kind() {
@@ -304,17 +317,19 @@ impl<'a> BlockMap<'a> {
         signals: &impl Signals,
     ) -> Result<WriteClaim, MapFull> {
         let range = Self::clamp(first, end);
+        let _kept = self.keep_chunks(file, signals);
         // Allocate all chunks before claiming the first block: allocating needs the map's lock, whose holder may be waiting for
         // this process's claims.
         let mut block = range.start;
         while block < range.end {
+            let mut in_chunk = block..range.end.min(block + CHUNK_BLOCKS - block % CHUNK_BLOCKS);
             match self.take_chunk(file, block, signals) {
                 Ok(Some(_)) => {}
                 Ok(None) => return Ok(WriteClaim::Gone),
-                Err(full) if self.is_absent_without_chunk(file, block) => return Err(full),
+                Err(full) if in_chunk.any(|block| self.locate(file, block) == Location::Absent) => return Err(full),
                 Err(_) => {}
             }
-            block += CHUNK_BLOCKS - block % CHUNK_BLOCKS;
+            block = in_chunk.end;
         }
         for block in range.clone() {
             let Some(word) = self.word(file, block) else { continue };
@@ -406,6 +421,7 @@ impl<'a> BlockMap<'a> {
     /// In place of a write: makes the block absent. The page service must have all its changes, which end at `lsn`. False if the
     /// block has to be written: its relation is unlogged, another process works on it, or the map has no room for it.
     pub fn drop_write(&self, file: FileRef, block: u32, lsn: u64, signals: &impl Signals) -> bool {
+        let _kept = self.keep_chunks(file, signals);
         let Ok(Some(chunk)) = self.take_chunk(file, block, signals) else { return false };
         let index = block % CHUNK_BLOCKS;
         let word = self.chunk_block(chunk, index);
@@ -430,6 +446,7 @@ impl<'a> BlockMap<'a> {
 
     /// In place of a read of the disk: makes a present block absent and stale, if the page service has it.
     pub fn divert_read(&self, file: FileRef, block: u32, signals: &impl Signals) {
+        let _kept = self.keep_chunks(file, signals);
         let Some(chunk) = self.chunk_of(file, block) else { return };
         let index = block % CHUNK_BLOCKS;
         if self.claim_evict(chunk, index, Some(file), Reach::Served, signals).is_none() {
@@ -450,9 +467,13 @@ impl<'a> BlockMap<'a> {
     /// Prepares for cutting the file off at `blocks`; call it before the real truncation. The blocks beyond become pinned under
     /// new versions: they are neither filled nor evicted, even if the file grows again. Waits for local work only.
     pub fn truncate(&self, file: FileRef, blocks: u32, signals: &impl Signals) {
-        self.lower_absent_below(file, blocks, signals);
-        let mut block = blocks;
-        while block < FILE_BLOCKS_MAX {
+        // Keep the chunks throughout: one that was reclaimed after the cut would bring its absent blocks back into the directory.
+        let _kept = self.keep_chunks(file, signals);
+        if !self.cut_directory(file, blocks, signals) {
+            return;
+        }
+        let (mut block, end) = (blocks, self.touched_ordinals(file, 0).end * CHUNK_BLOCKS);
+        while block < end {
             match self.word(file, block) {
                 Some(word) => {
                     self.settle(word, signals);
@@ -469,6 +490,7 @@ impl<'a> BlockMap<'a> {
         if block >= FILE_BLOCKS_MAX {
             return false;
         }
+        let _kept = self.keep_chunks(file, signals);
         let Some(chunk) = self.chunk_of(file, block) else { return false };
         let index = block % CHUNK_BLOCKS;
         if self.claim_evict(chunk, index, Some(file), Reach::Served, signals).is_none() {

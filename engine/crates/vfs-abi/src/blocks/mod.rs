@@ -6,15 +6,17 @@
 //! (`tests/interleavings.rs`). This module touches no file: its callers read, write and punch holes between two calls, and
 //! provide the futex ([`Signals`]).
 //!
-//! Where to read next: `word.rs` (states), `files.rs` (slots and chunks), `library.rs` (reads, writes, truncation),
-//! `agent.rs` (fills), `eviction.rs`, `read_marks.rs`, `ring.rs` (requests), `skipping.rs` (replay).
+//! Where to read next: `word.rs` (states), `files.rs` (slots and chunks), `directory.rs`, `library.rs` (reads, writes, truncation),
+//! `agent.rs` (fills), `eviction.rs`, `reclaim.rs`, `read_marks.rs`, `ring.rs` (requests), `skipping.rs` (replay).
 
 mod agent;
+mod directory;
 mod eviction;
 mod files;
 mod layout;
 mod library;
 mod read_marks;
+mod reclaim;
 mod ring;
 mod skipping;
 mod sync;
@@ -26,14 +28,14 @@ pub use agent::FillRequest;
 pub use eviction::{Candidate, ClockHand, EvictRun, Lack, Reach};
 pub use files::{FileKey, FileRef, INIT_FORK, MAIN_FORK, MapFull};
 pub use layout::{
-    BLOCK_BYTES, CHUNK_BLOCKS, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HEADER_WORDS, Layout, LayoutFault, MAP_MAGIC,
-    RING_ENTRIES,
+    BLOCK_BYTES, CHUNK_BLOCKS, CHUNK_BYTES, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HEADER_WORDS, Layout, LayoutFault,
+    MAP_MAGIC, RING_ENTRIES,
 };
-pub use library::{Blocked, Purpose, Requested, WriteClaim, WriteOutcome};
+pub use library::{Blocked, Purpose, Requested, Stamp, WriteClaim, WriteOutcome};
 pub use read_marks::ChunkOwner;
 pub use skipping::SkipClaim;
 pub use sync::{AtomicU32, AtomicU64};
-pub use word::{Kind, Word};
+pub use word::{Kind, PageVersion, Word};
 
 use layout::{HELD, HELD_BY_TRANSACTIONS, HELD_BY_VACUUMS, narrow, wide};
 use sync::Ordering::{Relaxed, SeqCst};
@@ -140,6 +142,13 @@ pub enum Plant {
     /// No version ever rises. That a truncation alone keeps the version would be no bug: a truncated block can only become absent
     /// again by an eviction or in another file, and both raise the version.
     NoVersions,
+    /// A chunk may be reclaimed between a look at the directory and the claim of a word.
+    ClaimKeepsNoChunk,
+    /// A reclaim is counted only before the directory changes, or only after.
+    ReclaimCountsOnlyBefore,
+    ReclaimCountsOnlyAfter,
+    /// The horizons of a reclaimed chunk are lost.
+    ReclaimForgetsHorizon,
 }
 
 /// The counters that the agent publishes as metrics. All but `present` and `chunks` only rise.
@@ -160,6 +169,8 @@ pub struct Counters {
     /// Blocks that are present or stale, which eviction can free.
     pub present: u64,
     pub chunks: u64,
+    /// Chunks that were taken from files which still exist.
+    pub reclaims: u64,
 }
 
 impl<'a> BlockMap<'a> {
@@ -260,6 +271,11 @@ impl<'a> BlockMap<'a> {
     /// Position of the base backup; every horizon is at or above it.
     pub fn base_horizon(&self) -> u64 {
         self.wide(wide::BASE_HORIZON).load(Relaxed)
+    }
+
+    /// The horizon of a file's blocks that have no chunk: at or above the base, and those of all its reclaimed chunks.
+    fn file_horizon(&self, slot: u32) -> &'a AtomicU64 {
+        self.wide(self.layout.file_horizons() + slot as usize)
     }
 
     /// [`EVICT_BY_AGENT`] or [`EVICT_ALWAYS`].

@@ -5,7 +5,7 @@
 use super::{
     BlockMap,
     files::FileRef,
-    layout::{CHUNK_BLOCKS, CHUNK_EXTENTS, EXTENT_BLOCKS, chunk, narrow},
+    layout::{CHUNK_BLOCKS, EXTENT_BLOCKS, chunk, narrow},
     sync::Ordering::{Acquire, Relaxed},
     word::Word,
 };
@@ -16,6 +16,12 @@ pub struct ChunkOwner {
     pub file: FileRef,
     /// The chunk's first block, numbered in the file.
     pub first_block: u32,
+}
+
+/// The bit that marks the extent of a block as read.
+#[inline]
+pub(super) fn read_mark(block: u32) -> u32 {
+    1 << (block % CHUNK_BLOCKS / EXTENT_BLOCKS)
 }
 
 impl BlockMap<'_> {
@@ -32,16 +38,21 @@ impl BlockMap<'_> {
     }
 
     /// Clears the read marks of a chunk, and returns them: bit n stands for extent n.
-    pub fn take_read_marks(&self, chunk: u32) -> u128 {
-        let mut marks = 0;
-        for word in 0..CHUNK_EXTENTS.div_ceil(32) {
-            let bits = self.chunk_word(chunk, chunk::REFERENCED + word as usize);
-            // A store would take the cache line from readers of the chunk's head.
-            if bits.load(Relaxed) != 0 {
-                marks |= u128::from(bits.swap(0, Relaxed)) << (32 * word);
-            }
-        }
-        marks
+    pub fn take_read_marks(&self, chunk: u32) -> u8 {
+        // The cast loses nothing: the mask has eight bits.
+        self.take_marks(chunk, u8::MAX.into()) as u8
+    }
+
+    /// Whether a chunk was taken or read since the last call. The marks of its extents stay.
+    pub fn take_chunk_mark(&self, chunk: u32) -> bool {
+        self.take_marks(chunk, chunk::WAS_READ) != 0
+    }
+
+    /// Clears the marks of `mask`, and returns those that were set.
+    pub(super) fn take_marks(&self, chunk: u32, mask: u32) -> u32 {
+        let marks = self.chunk_word(chunk, chunk::REFERENCED);
+        // A store would take the cache line from readers of the chunk's head.
+        if marks.load(Relaxed) & mask == 0 { 0 } else { marks.fetch_and(!mask, Relaxed) & mask }
     }
 
     /// How many blocks of an extent take room in the cache.

@@ -28,6 +28,7 @@ impl BlockMap<'_> {
         is_made_anew: bool,
         signals: &impl Signals,
     ) -> Option<SkipClaim> {
+        let _kept = self.keep_chunks(file, signals);
         let (chunk, index) = (self.take_chunk(file, block, signals).ok()??, block % CHUNK_BLOCKS);
         let word = self.chunk_block(chunk, index);
         let before = Word(word.load(SeqCst));

@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "clippy's own exception knows only functions marked as tests")]
 
+mod reclaim;
+
 use super::{
     layout::{CHUNK_EXTENTS, narrow, ring, slot, wide},
     *,
@@ -175,7 +177,7 @@ fn dropped_write_and_skipped_record_are_in_the_next_request() {
 fn numbers_are_those_of_the_format() {
     let layout = Layout::new(100, 10).unwrap();
     let table = [
-        (144, wide::HEADER),
+        (152, wide::HEADER),
         (16, wide::HITS),
         (14, wide::PRESENT),
         (16, narrow::WAITERS),
@@ -192,18 +194,18 @@ fn numbers_are_those_of_the_format() {
         (32_976, layout.slots()),
         (16, slot::WORDS),
         (34_576, layout.directories()),
-        (40_976, layout.chunk_heads()),
-        (41_056, layout.blocks()),
-        (61_536, layout.narrow_words()),
-        (144 + 1280, layout.wide_words()),
-        (128, CHUNK_EXTENTS as usize),
+        (136_976, layout.chunk_heads()),
+        (137_056, layout.blocks()),
+        (138_336, layout.narrow_words()),
+        (152 + 80 + 100, layout.wide_words()),
+        (8, CHUNK_EXTENTS as usize),
         (131_072, FILE_BLOCKS_MAX as usize),
     ];
     for (expected, actual) in table {
         assert_eq!(expected, actual);
     }
-    assert_eq!(257_536, layout.region_bytes());
-    assert_eq!(*b"LBBLK\0\0\x02", MAP_MAGIC.to_le_bytes());
+    assert_eq!(556_000, layout.region_bytes());
+    assert_eq!(*b"LBBLK\0\0\x03", MAP_MAGIC.to_le_bytes());
     assert_eq!(0x2B, Word::of(Kind::Filling, 5).0);
     let last = Word::of(Kind::Present, (1 << 27) - 1);
     assert_eq!([0x4000_0002, 0x8000_0002], [last.unlogged(), last.spilled()].map(|word| word.next(Kind::Absent).0));
@@ -219,7 +221,7 @@ fn header_is_read_back_or_refused() {
     assert!(Layout::read(&region.wide).is_err());
     region.wide[wide::MAGIC].store(1, SeqCst);
     assert_eq!(Err(LayoutFault::Magic(1)), Layout::read(&region.wide));
-    assert!(Layout::new(0, 1).is_err() && Layout::new(1, (1 << 22) + 1).is_err());
+    assert!(Layout::new(0, 1).is_err() && Layout::new(1, (1 << 26) + 1).is_err());
 }
 
 /// A block is absent only if the base backup lists it or an eviction freed it.
@@ -233,7 +235,7 @@ fn blocks_in_the_base_backup_start_absent() {
     let expected = [Kind::Absent, Kind::Absent, Kind::Pinned, Kind::Pinned];
     assert_eq!(expected, kinds([0, 2999, 3000, 131_071]));
     assert_eq!(None, map.stamp(file, 2990, 3001));
-    assert_eq!(Some(0), map.stamp(file, 3000, 200_000));
+    assert!(map.stamp(file, 3000, 200_000).is_some());
 
     let requests = fill(&map, file, 2998, 3002);
 
@@ -355,7 +357,7 @@ fn full_map_refuses_only_absent_blocks() {
 /// The ring takes as many requests as it has entries; prefetches leave a quarter of them free. Positions wrap.
 #[test]
 fn ring_is_bounded_and_wraps() {
-    let region = Region::new(2, 10);
+    let region = Region::new(2, 160);
     let map = region.map();
     let signals = Alone::default();
     // Start two laps before the positions wrap.
@@ -387,7 +389,7 @@ fn prefetches_do_not_wait_for_the_lock() {
     let map = region.map();
     let signals = Alone::default();
     let file = map.add_file(key(1), 4096, false, &signals).unwrap();
-    fill(&map, file, 0, 1);
+    fill(&map, file, 2040, 2041);
     let prefetch = || map.request(file, 2046, 2050, Purpose::Prefetch, &signals).unwrap();
     map.remove_file(&key(2), &signals, |_| prefetch());
     let kinds = || [2047, 2048].map(|block| map.kind_of(file, block));
@@ -492,15 +494,15 @@ fn written_block_is_evictable_once_its_horizon_is_committed() {
 /// A relation file may contain blocks that were never written, between blocks that the page service has.
 #[test]
 fn blocks_kept_local_are_not_requested() {
-    let region = Region::new(2, 2);
+    let region = Region::new(2, 1);
     let map = region.map();
     let signals = Alone::default();
     let file = map.add_file(key(1), 5000, false, &signals).unwrap();
-    map.keep_local(file, 2040, 2060, &signals).unwrap();
-    let kinds = [2039, 2040, 2059, 2060, 4999].map(|block| map.kind_of(file, block));
+    map.keep_local(file, 2020, 2040, &signals).unwrap();
+    let kinds = [2019, 2020, 2039, 2040, 4999].map(|block| map.kind_of(file, block));
     assert_eq!([Kind::Absent, Kind::Pinned, Kind::Pinned, Kind::Absent, Kind::Absent], kinds);
-    assert!(map.stamp(file, 2040, 2060).is_some());
-    assert_eq!(Err(MapFull::Chunks(2)), map.keep_local(file, 4990, 4999, &signals));
+    assert!(map.stamp(file, 2020, 2040).is_some());
+    assert_eq!(Err(MapFull::Chunks(1)), map.keep_local(file, 4990, 4999, &signals));
 }
 
 /// A page may contain data that is in no WAL, for a running transaction or VACUUM.
@@ -754,7 +756,7 @@ fn clock(map: &BlockMap, hurry: bool) -> Vec<(u32, u32)> {
 
 #[test]
 fn clock_evicts_cold_runs_and_spares_recent_reads() {
-    let region = Region::new(2, 4);
+    let region = Region::new(2, 6);
     let map = region.map();
     let file = map.add_file(key(1), 6000, false, &Alone::default()).unwrap();
     fill(&map, file, 2048, 2048 + 600);
@@ -766,8 +768,9 @@ fn clock_evicts_cold_runs_and_spares_recent_reads() {
     let runs = clock(&map, false);
 
     // Block 2100 is pinned, the extent of 2200 is uncommitted, and that of 2400 was read, so it goes in the second turn. Runs
-    // have at most 256 blocks.
-    assert_eq!(std::vec![(2048, 52), (2101, 91), (2208, 192), (2416, 232), (5, 2), (2400, 16)], runs);
+    // end with their chunk.
+    let starts = [(2048, 52), (2101, 75), (2176, 16), (2208, 96), (2304, 96), (2416, 16), (2432, 128), (2560, 88)];
+    assert_eq!([&starts[..], &[(5, 2), (2400, 16)]].concat(), runs);
     assert_eq!(Kind::Present, map.kind_of(file, 2200));
     assert_eq!(16, map.present_blocks());
     assert_eq!(1, map.counters().hits);

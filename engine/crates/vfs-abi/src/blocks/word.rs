@@ -52,6 +52,15 @@ const FLAGS: u32 = UNLOGGED | SPILLED;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Word(pub u32);
 
+/// Names the page of an absent block: while this stays the same, so does the page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageVersion {
+    /// The version in the block's word.
+    pub word: u32,
+    /// The file's count of reclaims. The word of a later chunk may have any version again.
+    pub reclaims: u32,
+}
+
 impl Word {
     pub fn of(kind: Kind, version: u32) -> Word {
         Word((version & VERSION_MASK) << KIND_BITS | kind as u32)
