@@ -11,12 +11,12 @@ from lakebase_operator.api.branch import hosted
 from lakebase_operator.api.manifest import parse_branch
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.resources.compute import reloadable_settings
-from lakebase_operator.resources.memory_settings import memory_settings
+from lakebase_operator.resources.memory_settings import block_map_bytes, memory_settings
 
 NAMES = ("shared_buffers", "effective_cache_size", "maintenance_work_mem")
 
 
-def compute(limit: str = "", request: str = "", cache: str = "100Gi") -> dict[str, object]:
+def compute(limit: str = "", request: str = "", cache: str = "10Gi") -> dict[str, object]:
     """Returns `spec.compute` with this memory."""
     resources = {kind: {"memory": size} for kind, size in (("limits", limit), ("requests", request)) if size}
     return {"resources": resources, "cache": {"size": cache}}
@@ -34,14 +34,15 @@ def derived(declared: dict[str, object], **spec: object) -> tuple[int | None, ..
         (compute(), (None, None, None)),
         (compute("256Mi"), (None, None, None)),
         (compute("1536Mi"), (None, None, None)),
-        (compute("2Gi"), (376, None, None)),
-        (compute("4Gi"), (1861, None, None)),
-        (compute("8Gi"), (4626, 6144, 128)),
+        (compute("2Gi"), (342, None, None)),
+        (compute("4Gi"), (1794, None, None)),
+        (compute("8Gi"), (4490, 6144, 128)),
         (compute("16Gi"), (9830, 12288, 256)),
-        (compute("128Gi"), (78643, 98304, 1024)),
-        (compute(request="4Gi"), (1861, None, None)),
+        (compute("128Gi", cache="100Gi"), (78643, 98304, 1024)),
+        (compute(request="4Gi"), (1794, None, None)),
         (compute("16Gi", request="2Gi"), (1228, 12288, 256)),
         (compute("16Gi", request="128Mi"), (None, 12288, None)),
+        (compute("8Gi", cache="1Ti"), (3544, 6144, 128)),
         (compute("16Gi", cache="1Gi"), (1024, 12288, 256)),
     ],
 )
@@ -51,20 +52,29 @@ def test_settings_follow_the_memory(declared: dict[str, object], expected: tuple
 
 
 @pytest.mark.parametrize(
+    ("cache_gib", "memory_gib", "expected_mib"),
+    [(10, 16, 160), (100, 16, 256), (1024, 16, 1024), (0, 1, 8)],
+)
+def test_block_map_follows_the_cache_and_the_memory(cache_gib: int, memory_gib: int, expected_mib: int) -> None:
+    """The agent sizes the map, and `compute-cache/src/limits.rs` has the same table."""
+    assert block_map_bytes(cache_gib << 30, memory_gib << 30) == expected_mib << 20
+
+
+@pytest.mark.parametrize(
     ("parameters", "expected"),
     [
         ({"Shared_Buffers": "128MB"}, (None, 6144, None)),
-        ({"EFFECTIVE_CACHE_SIZE": "1GB"}, (4626, None, 128)),
-        ({"Max_Connections": " 500 "}, (1256, 6144, 128)),
+        ({"EFFECTIVE_CACHE_SIZE": "1GB"}, (4490, None, 128)),
+        ({"Max_Connections": " 500 "}, (1124, 6144, 128)),
         ({"max_connections": "1000"}, (None, 6144, None)),
         ({"max_connections": "0x400"}, (None, 6144, None)),
         ({"temp_buffers": "64MB"}, (None, 6144, None)),
-        ({"work_mem": "32MB"}, (2189, 6144, 128)),
-        ({"work_mem": "32768"}, (2189, 6144, 128)),
-        ({"maintenance_work_mem": "1 GB"}, (1738, 6144, None)),
-        ({"maintenance_work_mem": "1GB", "autovacuum_work_mem": "128MB"}, (3904, 6144, None)),
-        ({"wal_buffers": "131072"}, (3852, 6144, 128)),
-        ({"wal_buffers": "-1", "min_dynamic_shared_memory": "0"}, (4626, 6144, 128)),
+        ({"work_mem": "32MB"}, (2054, 6144, 128)),
+        ({"work_mem": "32768"}, (2054, 6144, 128)),
+        ({"maintenance_work_mem": "1 GB"}, (1602, 6144, None)),
+        ({"maintenance_work_mem": "1GB", "autovacuum_work_mem": "128MB"}, (3768, 6144, None)),
+        ({"wal_buffers": "131072"}, (3717, 6144, 128)),
+        ({"wal_buffers": "-1", "min_dynamic_shared_memory": "0"}, (4490, 6144, 128)),
     ],
 )
 def test_declared_settings_stay_and_get_their_room(
@@ -124,6 +134,6 @@ def test_derived_settings_restart_no_compute() -> None:
     assert before == {name: member.instance for name, member in look(world).members.items()}
     for name in ("demo-0", "demo-1", "demo-2"):
         file = tomllib.loads(world.members.manifests[name].files["compute.toml"])
-        assert file["postgres"]["reloadable"]["shared_buffers"] == "4626MB"
+        assert file["postgres"]["reloadable"]["shared_buffers"] == "4490MB"
     decided = plan(world.cluster, look(world))
     assert (acts(decided), decided.status.not_in_force) == ([], ())

@@ -26,11 +26,14 @@ _FILE_CACHE_SHARE = 0.1
 _FIXED_BYTES = 192 * _MIB
 """The agent, PostgreSQL's background processes, and the pod's /tmp, which is in memory."""
 _SESSION_BYTES = 4 * _MIB
-"""A session's own memory beside `work_mem`: caches of catalogs, plans, and its stack."""
+"""A session's own memory beside `work_mem`. Measured: 1.2 MiB when idle, 3.5 MiB with statements prepared on 100 tables."""
 _DESCRIPTORS_SHARE = 0.03
 """For each byte of buffers: their descriptors, their hash table, and the buffers of transaction status that grow with them."""
 _PAGE_TABLES_SHARE = 8 / 4096
-"""For each byte of buffers and each process that has touched them. With 100 sessions, that adds a fifth."""
+"""For each byte of buffers and each process that has touched them. With 100 sessions, that adds a fifth, and with 1,000 twice
+the buffers. Measured: 1,100 reads by key give a session the page tables of all of 512 MB."""
+_WORKING_SET_SHARE = 0.1
+"""For each byte of the block map: the times of the last reads, which the agent keeps for `autoscale`."""
 _MAINTENANCE_BYTES_MAX = _GIB
 _UNCOUNTED = ("temp_buffers", "hash_mem_multiplier", "logical_decoding_work_mem", "max_locks_per_transaction")
 """With one of these declared, the memory of the sessions is unknown, and no buffers are derived."""
@@ -51,7 +54,8 @@ def memory_settings(spec: ClusterSpec) -> dict[str, str]:
         maintenance = min(limit / 64, _MAINTENANCE_BYTES_MAX)
         share = _BUFFERS_SHARE_SCALED if autoscale and autoscale.memory else BUFFERS_SHARE_MAX
         # A checkpoint may write all buffers into the cache at once.
-        buffers = min(requested * share, spec.compute.cache.size, _room(limit, maintenance, declared))
+        block_map = block_map_bytes(spec.compute.cache.size, limit)
+        buffers = min(requested * share, spec.compute.cache.size, _room(limit, maintenance, block_map, declared))
         if buffers > _DEFAULT_BYTES["shared_buffers"]:
             sizes |= {"shared_buffers": buffers, "maintenance_work_mem": maintenance}
     return {
@@ -61,7 +65,12 @@ def memory_settings(spec: ClusterSpec) -> dict[str, str]:
     }
 
 
-def _room(limit: int, derived_maintenance: float, declared: Mapping[str, str]) -> float:
+def block_map_bytes(cache_bytes: int, memory_limit: int) -> int:
+    """Returns the memory that the agent allows its block map (`compute-cache/src/limits.rs`)."""
+    return max(min(cache_bytes, memory_limit) // 64, cache_bytes // 1024, 8 * _MIB)
+
+
+def _room(limit: int, derived_maintenance: float, block_map: int, declared: Mapping[str, str]) -> float:
     """Returns the bytes of buffers that fit while every session sorts, every autovacuum worker runs, and one index is built.
 
     0 if a declared value cannot be read here, such as a hexadecimal one.
@@ -79,4 +88,5 @@ def _room(limit: int, derived_maintenance: float, declared: Mapping[str, str]) -
     vacuums = read("autovacuum_max_workers", 1, 3) * read("autovacuum_work_mem", _KIB, maintenance)
     shared = read("wal_buffers", _BLOCK_BYTES, 64 * _MIB) + read("min_dynamic_shared_memory", _MIB, 0)
     left = limit * (1 - _FILE_CACHE_SHARE) - _FIXED_BYTES - shared - sessions - maintenance - vacuums
+    left -= block_map * (1 + _WORKING_SET_SHARE + processes * _PAGE_TABLES_SHARE)
     return max(0, left) / (1 + _DESCRIPTORS_SHARE + processes * _PAGE_TABLES_SHARE)

@@ -67,7 +67,7 @@ metadata:
     app.kubernetes.io/component: compute
     lakebase.dev/member: demo-0
   annotations:
-    lakebase.dev/digest: 1f7b1e6b174c6373
+    lakebase.dev/digest: 1a745e7297095a9d
     lakebase.dev/made-for: '{"branch": "22222222-2222-2222-2222-222222222222", "writer": "33333333-3333-3333-3333-333333333333"}'
   ownerReferences:
   - apiVersion: lakebase.dev/v1alpha1
@@ -99,7 +99,7 @@ data:
     ssl_key_file = "/etc/lakebase-tls/tls.key"
 
     [postgres.reloadable]
-    shared_buffers = "376MB"
+    shared_buffers = "342MB"
 
     [listen]
     admin = "0.0.0.0:7004"
