@@ -31,6 +31,7 @@ mod flush;
 mod free_memory;
 mod history;
 mod images_between;
+mod index_room;
 mod ingest;
 mod intake;
 mod kept_files;

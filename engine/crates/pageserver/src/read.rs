@@ -24,6 +24,7 @@ use shard::{CopiedBlock, RebuildError, Rebuilt, StripeSize, rebuild, stripe_size
 
 use crate::{
     faults::Faults,
+    index_room::{IndexRoom, Share},
     intake::Intake,
     layer_files::{LayerFault, LayerFiles},
     owner::Shared,
@@ -46,6 +47,11 @@ const SHARERS_MIN: usize = 16;
 
 /// Number of indexes that are loaded at once. All together may exceed their memory.
 pub const INDEXES_AT_A_TIME: usize = 16;
+
+/// Reads may load and hold indexes for one part in this many of `index_cache_bytes`, beside those in the table.
+const INDEX_SHARE_OF_LOADS: u64 = 4;
+/// Memory for each value of a layer while its index is loaded: up to 26 bytes as read, joined and decoded.
+const LOAD_BYTES_PER_VALUE: u64 = 3 * 26;
 
 /// A value cannot be read.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -132,6 +138,7 @@ pub struct Lookup {
     index_loads: SharedLoads<LayerId, Result<Arc<Index>, LayerFault>>,
     /// The keys of notes that the first search of all layers has found.
     note_keys: OnceCell<Vec<Key>>,
+    index_room: IndexRoom,
 }
 
 impl Lookup {
@@ -140,6 +147,7 @@ impl Lookup {
         let Shared { process, striping, state, files, positions, faults, .. } = shared.clone();
         let attached_at = positions.ingested();
         Lookup {
+            index_room: IndexRoom::new(process.config.index_cache_bytes / INDEX_SHARE_OF_LOADS),
             process,
             striping,
             state,
@@ -180,7 +188,7 @@ impl Lookup {
     /// # Errors
     /// [`ReadFault`], but neither `NoSuchBlock` nor `Poisoned`.
     pub async fn find(&self, key: Key, lsn: Lsn, floor: Lsn) -> Result<Found, ReadFault> {
-        let mut held = HeldIndexes::default();
+        let (mut held, mut share) = (HeldIndexes::default(), self.index_room.share());
         let mut attempts = 0;
         while attempts < ATTEMPTS_MAX {
             let chain = self.state.borrow().chain(key, lsn, floor, &held);
@@ -188,6 +196,8 @@ impl Lookup {
                 Ok(chain) => {
                     let copied = chain.copied;
                     let found = self.fetch(chain, &held).await;
+                    // The read of a copy's source needs a share of its own, and must not wait for this one.
+                    share = self.index_room.share();
                     match found {
                         Err(LayerFault::Gone(_)) => {}
                         Err(fault) => return Err(fault.into()),
@@ -203,7 +213,7 @@ impl Lookup {
                         },
                     }
                 }
-                Err(PlanError::IndexNeeded(layer)) => match self.need_index(layer).await {
+                Err(PlanError::IndexNeeded(layer)) => match self.index_to_hold(layer, &mut share).await {
                     Err(LayerFault::Gone(_)) => {}
                     index => {
                         held.push(layer, index?);
@@ -265,9 +275,9 @@ impl Lookup {
     /// errors, which the reads of the pages then handle.
     pub async fn prefetch(&self, keys: &[Key], lsn: Lsn, floor: Lsn) {
         let mut wanted = Vec::new();
-        let mut held = HeldIndexes::default();
+        let (mut held, mut share) = (HeldIndexes::default(), self.index_room.share());
         while let Some(layer) = self.blocks_not_in_memory(keys, lsn, floor, &held, &mut wanted) {
-            match self.need_index(layer).await {
+            match self.index_to_hold(layer, &mut share).await {
                 Ok(index) => held.push(layer, index),
                 Err(_) => return,
             }
@@ -311,6 +321,14 @@ impl Lookup {
         None
     }
 
+    /// [`Lookup::need_index`] for one of many concurrent reads: first waits until there is memory for a load.
+    async fn index_to_hold(&self, layer: LayerId, share: &mut Share<'_>) -> Result<Arc<Index>, LayerFault> {
+        let values = self.state.borrow().map().layer(layer).ok_or(LayerFault::Gone(layer))?.values;
+        let is_loaded = || self.state.borrow().indexes().get(layer).is_some();
+        share.grow(values.saturating_mul(LOAD_BYTES_PER_VALUE), is_loaded).await;
+        self.need_index(layer).await
+    }
+
     /// The index of a layer, from memory or loaded.
     ///
     /// # Errors
@@ -323,6 +341,7 @@ impl Lookup {
         let load = async {
             let index = self.files.load_index(&description).await?;
             self.state.borrow_mut().add_index(layer, index.clone());
+            self.index_room.note_load();
             Ok(index)
         };
         // Boxed, so that the futures of reads that have their indexes stay small.
