@@ -29,7 +29,8 @@ pub struct CacheLimits {
 /// the memory, except that a cache without holes must fit into it with room to spare.
 pub fn block_map_bytes(cache_bytes: u64, memory_limit: Option<u64>) -> u64 {
     const BYTES_MIN: u64 = 8 << 20;
-    (cache_bytes.min(memory_limit.unwrap_or(u64::MAX)) / 64).max(cache_bytes / 1024).max(BYTES_MIN)
+    const ASSUMED_MEMORY: u64 = 4 << 30;
+    (cache_bytes.min(memory_limit.unwrap_or(ASSUMED_MEMORY)) / 64).max(cache_bytes / 1024).max(BYTES_MIN)
 }
 
 /// When blocks are evicted from the cache.
@@ -93,7 +94,7 @@ mod tests {
     #[test]
     fn block_map_follows_the_cache_and_the_memory() {
         for (cache_gib, memory_gib, expected_mib) in
-            [(10, Some(16), 160), (10, None, 160), (100, Some(16), 256), (1024, Some(16), 1024), (0, Some(1), 8)]
+            [(10, Some(16), 160), (10, None, 64), (100, Some(16), 256), (1024, Some(16), 1024), (0, Some(1), 8)]
         {
             assert_eq!(expected_mib << 20, block_map_bytes(cache_gib << 30, memory_gib.map(|gib: u64| gib << 30)));
         }

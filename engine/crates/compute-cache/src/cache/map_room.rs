@@ -29,10 +29,11 @@ struct Watermarks {
 
 impl Watermarks {
     /// The marks for a map of `bytes`, in which `kept` chunks cannot be reclaimed. If those take more than half of the map, it
-    /// grows: otherwise a large unlogged table would leave no room for any other block.
-    fn of(bytes: u64, kept: u32) -> Watermarks {
+    /// grows: otherwise a large unlogged table would leave no room for any other block. From `full_before` it shrinks by a 16th at
+    /// most, so that writes wait for the evictions of one ordinary round only.
+    fn of(bytes: u64, kept: u32, full_before: u32) -> Watermarks {
         let chunks = u32::try_from(bytes / CHUNK_BYTES).unwrap_or(u32::MAX);
-        let full = chunks.max(kept.saturating_add(chunks / 2));
+        let full = chunks.max(kept.saturating_add(chunks / 2)).max(full_before.saturating_sub(chunks / 16));
         Watermarks { full, high: full - chunks / 16, low: full - chunks / 16 * 3 }
     }
 }
@@ -52,6 +53,11 @@ struct Reclaimer {
     marks: Watermarks,
     /// The chunk that the clock has passed last.
     hand: u32,
+    /// Empty chunks that this round could not reclaim, as while PostgreSQL holds the map's lock. They count as freed: otherwise the
+    /// round would evict the whole cache.
+    unfreed: u32,
+    /// Whether the last round has lowered the marks, which may have further to go.
+    is_shrinking: bool,
     portion_began: Instant,
 }
 
@@ -64,13 +70,20 @@ pub(super) fn wake_if_crowded(cache: &Cache) {
 
 /// Reclaims chunks as needed until the cache ends.
 pub(super) async fn run(cache: Rc<Cache>) {
-    let marks = Watermarks::of(cache.setup.limits.block_map_bytes, 0);
-    let mut reclaimer = Reclaimer { cache: cache.clone(), marks, hand: 0, portion_began: driver::now() };
+    let marks = Watermarks::of(cache.setup.limits.block_map_bytes, 0, 0);
+    let mut reclaimer = Reclaimer {
+        cache: cache.clone(),
+        marks,
+        hand: 0,
+        unfreed: 0,
+        is_shrinking: false,
+        portion_began: driver::now(),
+    };
     reclaimer.publish();
     let is_crowded = || cache.setup.blocks.map().chunks_in_use() > cache.chunks_high.get();
     let mut error_log = ErrorLog::default();
     while !cache.ended.get() {
-        if !is_crowded() {
+        if !is_crowded() && !reclaimer.is_shrinking {
             let is_due = || (is_crowded() || cache.ended.get()).then_some(());
             driver::timeout(INTERVAL, cache.map_crowded.until(is_due)).await;
         } else if let Err(error) = reclaimer.round().await {
@@ -87,9 +100,10 @@ pub(super) async fn run(cache: Rc<Cache>) {
 
 impl Reclaimer {
     async fn round(&mut self) -> io::Result<()> {
-        self.portion_began = driver::now();
+        (self.portion_began, self.unfreed) = (driver::now(), 0);
         let kept = self.reclaim_empty_chunks().await;
-        self.marks = Watermarks::of(self.cache.setup.limits.block_map_bytes, kept);
+        let marks = Watermarks::of(self.cache.setup.limits.block_map_bytes, kept, self.marks.full);
+        (self.is_shrinking, self.marks) = (marks.full < self.marks.full, marks);
         self.publish();
         // The first turn may only clear the marks.
         for turn in [Turn::Cold, Turn::Cold, Turn::Any] {
@@ -105,7 +119,7 @@ impl Reclaimer {
         let (map, mut kept) = (cache.setup.blocks.map(), 0);
         for chunk in 0..map.chunks_ever_used() {
             match map.blocks_before_reclaim(chunk) {
-                Some(0) => _ = map.reclaim(chunk, &Futex),
+                Some(0) => self.unfreed += u32::from(!map.reclaim(chunk, &Futex)),
                 Some(_) => {}
                 None => kept += u32::from(map.owner_of(chunk).is_some()),
             }
@@ -124,7 +138,7 @@ impl Reclaimer {
             (map.chunks_ever_used(), (2 * map.present_blocks()).div_ceil(map.chunks_in_use().max(1).into()));
         for _ in 0..chunks {
             // The files of a cache that has ended may belong to the next one.
-            if map.chunks_in_use() <= self.marks.low || cache.ended.get() {
+            if map.chunks_in_use().saturating_sub(self.unfreed) <= self.marks.low || cache.ended.get() {
                 break;
             }
             self.hand = (self.hand + 1) % chunks;
@@ -138,7 +152,7 @@ impl Reclaimer {
                 while let Some(run) = map.begin_evict(&mut blocks, &Futex) {
                     eviction::evict_run(&cache, &run)?;
                 }
-                map.reclaim(chunk, &Futex);
+                self.unfreed += u32::from(!map.reclaim(chunk, &Futex));
             }
             if is_taken || chunk.is_multiple_of(CHUNKS_PER_LOOK) {
                 self.pause_if_due().await;
@@ -173,8 +187,13 @@ mod tests {
 
     #[test]
     fn map_grows_only_for_chunks_that_take_more_than_half_of_it() {
-        let marks = |kept| Watermarks::of(1600 * CHUNK_BYTES, kept);
+        let marks = |kept| Watermarks::of(1600 * CHUNK_BYTES, kept, 0);
         assert_eq!([Watermarks { full: 1600, high: 1500, low: 1300 }; 2], [0, 800].map(marks));
         assert_eq!(Watermarks { full: 5800, high: 5700, low: 5500 }, marks(5000));
+    }
+
+    #[test]
+    fn map_shrinks_in_steps() {
+        assert_eq!([5700, 1600], [5800, 1650].map(|before| Watermarks::of(1600 * CHUNK_BYTES, 0, before).full));
     }
 }
