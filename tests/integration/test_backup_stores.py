@@ -283,6 +283,39 @@ def test_damaged_record_hides_no_other_backup(site: Site) -> None:
     assert f"{2:016x}: checksum mismatch" in result.stderr
 
 
+def test_restore_is_refused_for_a_layer_that_only_a_list_shows_to_be_wrong(site: Site) -> None:
+    """A large backup starts without reading most layers. Here a byte is appended, which no read notices either."""
+    site.back_up()
+    copy = max(site.backups.glob("copies/*"))
+    copy.write_bytes(copy.read_bytes() + b"x")
+
+    assert f"{copy} is missing or has another length" in site.restore(status=1)
+    assert not [*site.directory.glob("restored/*/cluster.json")]
+
+
+@pytest.mark.promise("A second backup and its verification read only what is new, and what the budget allows")
+def test_second_backup_and_its_verification_cost_by_change_and_budget(site: Site, bucket: CloudBucket) -> None:
+    """The bucket counts, not the engine. Nothing is new here, and one layer exceeds the budget."""
+    site.back_up()
+    layers = {key: len(stored) for key, stored in bucket.objects.items() if "/copies/" in key}
+    bucket.requests.clear()
+    bucket.bytes_sent.clear()
+
+    assert site.back_up("--keep-for-hours=1")["number"] == 2
+
+    assert sum(bucket.bytes_sent[key] for key in layers) == 2, "two samples for archive tiers"
+    assert len(bucket.requests) < 40
+    bucket.bytes_sent.clear()
+    postgres = [f"--postgres-bin={environment().postgres_bin}", f"--vfs-library={environment().vfs}"]
+    postgres += [f"--postgres-user={environment().postgres_user}"] if is_root() else []
+    budget = ["--budget=8KiB", "--resume=1-0-0-0", f"--report={site.directory}/report"]
+    said = site.run("backup", "prove", f"--from={site.url}", *budget, *postgres)
+    [checked] = [key for key in layers if f"checked: layer {key.rpartition('/')[2]}" in said]
+    assert bucket.bytes_sent[checked] > layers[checked]
+    assert f"checked in all: 0 new layers, 1 of {len(layers)} earlier layers, " in said
+    assert json.loads((site.directory / "report").read_text())["table_bytes"] == 8192
+
+
 @pytest.mark.promise("A backup copies archived or vanished layers again, and warns")
 def test_archived_copies_are_named_and_made_again(site: Site, bucket: CloudBucket) -> None:
     """Regression: backups went on using them, verifications blamed the keys, and a restore waited without end."""

@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 import shutil
 import signal
 import subprocess
@@ -248,6 +249,23 @@ def test_all_processes_end_with_the_verification(site: Site, number: signal.Sign
         assert site.failure(verification) == "lakebase: interrupted"
     else:
         verification.wait_end()
+
+
+def test_verifications_with_a_budget_go_on_where_the_last_has_stopped(site: Site) -> None:
+    """The budget is two blocks, so tables are checked in pieces."""
+    first = site.verification("--budget=16KiB")
+    resume = str(site.report(first)["resume"])
+    lines = {line for line in first.log_text().splitlines() if line.startswith("checked: ")}
+    assert sum(line.startswith("checked: layer ") for line in lines) == len(site.copies())
+
+    second = site.verification("--budget=16KiB", f"--resume={resume}")
+    report = site.report(second)
+
+    further = {line for line in second.log_text().splitlines() if re.match(r"checked: \w+\.", line)}
+    assert further
+    assert further.isdisjoint(lines)
+    assert report["table_bytes"] in (8192, 16384)
+    assert str(report["scope"]).startswith("0 new layers, ")
 
 
 def test_damage_in_an_older_backup_is_found(site: Site) -> None:

@@ -1,6 +1,7 @@
 """A stand-in for S3 on loopback with what no test server has: an archive tier, and retention that refuses deletions."""
 
 import re
+from collections import Counter
 from collections.abc import Generator
 from contextlib import contextmanager
 
@@ -23,6 +24,8 @@ class CloudBucket:
         self.honours_conditions = True
         self.requests: list[str] = []
         """The path of each request, with its query."""
+        self.bytes_sent = Counter[str]()
+        """What was read of each object."""
         self.endpoint = ""
 
     @property
@@ -48,7 +51,9 @@ class CloudBucket:
             case "POST":
                 return self._delete(re.findall("<Key>(.*?)</Key>", request.body.decode()))
             case _:
-                return self._get(key, request) if key else self._list(request.query)
+                answer = self._get(key, request) if key else self._list(request.query)
+                self.bytes_sent[key] += len(answer.body)
+                return answer
 
     def _get(self, key: str, request: Request) -> Answer:
         stored = self.objects.get(key)

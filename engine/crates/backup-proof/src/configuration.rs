@@ -44,6 +44,7 @@ pub(crate) struct Addresses {
     pub(crate) safekeeper_admin: String,
     pub(crate) pages: String,
     pub(crate) pageserver_admin: String,
+    pub(crate) pageserver_metrics: String,
     pub(crate) compute_admin: String,
 }
 
@@ -75,7 +76,7 @@ pub(crate) fn pageserver(addresses: &Addresses, log: LogId, shard: u32, object_s
         "index_cache_bytes": "192MiB",
         "ingest": {"freeze_bytes": "32MiB"},
         "safekeepers": [{"append": addresses.append}],
-        "listen": {"pages": addresses.pages, "admin": addresses.pageserver_admin, "metrics": ANY_PORT},
+        "listen": {"pages": addresses.pages, "admin": addresses.pageserver_admin, "metrics": addresses.pageserver_metrics},
         "tls": tls("pageserver"),
     })
 }

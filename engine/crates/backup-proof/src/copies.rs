@@ -10,41 +10,61 @@ use std::{
 use backup_store::{BackupError, Backups, Damage, Record, StoredCopy};
 use transfer::Progress;
 
-use crate::{Part, check_interrupted};
+use crate::{
+    Proof, Scope,
+    budget::{Place, Turn, place_of},
+    check_interrupted,
+    scope::Share,
+};
 
 /// Copies that are read at once; each takes its size in the scratch directory.
 const READS_MAX: usize = 4;
 
 /// The copies of the backup `record`, and of those before it.
 pub(crate) struct Copies<'a> {
+    pub(crate) proof: &'a Proof,
     pub(crate) backups: &'a Backups,
     pub(crate) record: &'a Record,
     pub(crate) scratch: &'a Path,
     pub(crate) progress: &'a dyn Progress,
 }
 
-/// How many copies were read, and what is wrong with them.
+/// What is wrong with the copies that were read.
 pub(crate) struct CheckedCopies {
-    pub(crate) layers: usize,
+    /// Where the next verification resumes.
+    pub(crate) next: Place,
     pub(crate) damaged: Vec<Damage>,
     /// The numbers of the older backups that need the damaged copies.
     pub(crate) affected: BTreeSet<u64>,
 }
 
 impl Copies<'_> {
-    /// Checks all copies of the backup.
-    pub(crate) fn check_own(&self) -> Result<CheckedCopies, BackupError> {
-        let copies: Vec<StoredCopy> = self.record.copies().collect();
-        let damaged = self.mark(self.read("check layers", &copies)?);
-        Ok(CheckedCopies { layers: copies.len(), damaged, affected: BTreeSet::new() })
+    /// Checks the backup's new copies, those that a list shows to be suspect, and the others that have their turn.
+    pub(crate) fn check_own(&self, scope: &mut Scope) -> Result<CheckedCopies, BackupError> {
+        let (resume, suspects) = (self.proof.resume, self.backups.suspects(self.record)?);
+        // The numbers begin again if the backups have vanished.
+        let verified = if resume.backup <= self.record.summary().number { resume.backup } else { 0 };
+        let (mut copies, known): (Vec<_>, Vec<_>) = self.record.copies().partition(|copy| copy.name.backup > verified);
+        let of = known.len() as u64;
+        let (suspects, others): (Vec<_>, Vec<_>) = known.into_iter().partition(|copy| suspects.contains(copy));
+        let (due, next) = self.take_turn(others, resume.layers);
+        scope.new_layers = copies.len() as u64;
+        scope.known_layers = Share { checked: (suspects.len() + due.len()) as u64, of };
+        copies.extend(suspects.into_iter().chain(due));
+        let damaged = self.mark(self.read("check layers", &copies, scope)?);
+        Ok(CheckedCopies { next, damaged, affected: BTreeSet::new() })
     }
 
-    /// Checks the records of all older backups, and `part` of the copies that only they have.
-    pub(crate) fn check_older(&self, part: Part) -> Result<CheckedCopies, BackupError> {
+    /// Checks the records of all older backups, and of the copies that only they have those that have their turn.
+    pub(crate) fn check_older(&self, scope: &mut Scope) -> Result<CheckedCopies, BackupError> {
         let mut copies = BTreeSet::new();
-        self.for_each_older(|older| copies.extend(older.copies().filter(|copy| part.has(&copy.name.to_string()))))?;
-        let copies: Vec<StoredCopy> = copies.difference(&self.record.copies().collect()).copied().collect();
-        let mut damaged = self.read("check layers of older backups", &copies)?;
+        self.for_each_older(|older| copies.extend(older.copies()))?;
+        let mut copies: Vec<StoredCopy> = copies.difference(&self.record.copies().collect()).copied().collect();
+        let of = copies.len() as u64;
+        copies.retain(|copy| self.proof.part.has(&copy.name.to_string()));
+        let (copies, next) = self.take_turn(copies, self.proof.resume.older_layers);
+        scope.older_layers = Share { checked: copies.len() as u64, of };
+        let mut damaged = self.read("check layers of older backups", &copies, scope)?;
         let (mut needed, mut affected) = (BTreeSet::new(), BTreeSet::new());
         if !damaged.is_empty() {
             // Older backups are not held: a copy may be missing because its backup was forgotten meanwhile.
@@ -56,7 +76,15 @@ impl Copies<'_> {
             })?;
         }
         damaged.retain(|copy, _| needed.contains(copy));
-        Ok(CheckedCopies { layers: copies.len(), damaged: self.mark(damaged), affected })
+        Ok(CheckedCopies { next, damaged: self.mark(damaged), affected })
+    }
+
+    /// Those of `copies` that have their turn, and where the next turn begins.
+    fn take_turn(&self, mut copies: Vec<StoredCopy>, from: Place) -> (Vec<StoredCopy>, Place) {
+        let place = |copy: &StoredCopy| place_of(&copy.name.to_string());
+        let turn = Turn::new(copies.iter().map(|copy| (place(copy), copy.bytes)), from, self.proof.budget_bytes);
+        copies.retain(|copy| turn.has(place(copy)));
+        (copies, turn.end())
     }
 
     /// Reads the records of the older backups that are kept now.
@@ -83,14 +111,22 @@ impl Copies<'_> {
     }
 
     /// Returns the damaged ones of `copies`.
-    fn read(&self, what: &str, copies: &[StoredCopy]) -> Result<BTreeMap<StoredCopy, Damage>, BackupError> {
-        self.progress.begin(what, copies.iter().map(|copy| copy.bytes).sum());
+    fn read(
+        &self,
+        what: &str,
+        copies: &[StoredCopy],
+        scope: &mut Scope,
+    ) -> Result<BTreeMap<StoredCopy, Damage>, BackupError> {
+        let bytes = copies.iter().map(|copy| copy.bytes).sum();
+        scope.layer_bytes += bytes;
+        scope.lines.extend(copies.iter().map(|copy| format!("layer {}", copy.name)));
+        self.progress.begin(what, bytes);
         let mut damaged = BTreeMap::new();
         for some in copies.chunks(READS_MAX) {
             check_interrupted(self.progress)?;
-            thread::scope(|scope| -> Result<(), BackupError> {
+            thread::scope(|threads| -> Result<(), BackupError> {
                 let reads: Vec<_> =
-                    some.iter().map(|copy| scope.spawn(|| self.backups.check(copy, self.scratch))).collect();
+                    some.iter().map(|copy| threads.spawn(|| self.backups.check(copy, self.scratch))).collect();
                 for (copy, read) in some.iter().zip(reads) {
                     let damage = read.join().unwrap_or_else(|panic| resume_unwind(panic))?;
                     damaged.extend(damage.map(|damage| (*copy, damage)));

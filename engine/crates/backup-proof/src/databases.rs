@@ -1,7 +1,7 @@
 //! What a verification asks of the restored PostgreSQL: amcheck, the user's SQL, and the names of damaged tables.
 //!
 //! The checks are those of `pg_amcheck --heapallindexed --checkunique`. That program selects tables only by patterns on its
-//! command line, and reports in prose, so the functions are called from here.
+//! command line, and reports in prose, so the functions are called from here. `checks.rs` has the statements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,15 @@ use compute_postgres::{
 use transfer::Progress;
 use wal::RelFileLocator;
 
-use crate::{Context, Failure, Part, logins::Candidates, temporary::Temporary};
+use crate::{
+    Context, Failure, Proof, Scope,
+    budget::{Place, Turn},
+    checks::{Check, FIRST_USER_OID, Kind, Relation, checks_of},
+    findings::printable,
+    logins::Candidates,
+    temporary::Temporary,
+};
 
-/// Lower OIDs are those of catalogs (`FirstNormalObjectId`).
-const FIRST_USER_OID: u64 = 16384;
 /// The check ends after this many faulty relations.
 const FINDINGS_MAX: usize = 20;
 /// Classes of SQLSTATE that an index's expression is not to blame for: corruption and internal errors, I/O, resources, shutdown.
@@ -60,7 +65,7 @@ const RELATIONS: &str = "
     WITH relations AS (
         SELECT c.*, t.oid AS table_oid, format('%I.%I.%I', current_database(), n.nspname, t.relname) AS table_name,
             coalesce(i.indisvalid AND i.indisready AND i.indislive, true) AS is_valid,
-            i.indexprs IS NOT NULL OR i.indpred IS NOT NULL AS has_expressions
+            i.indexprs IS NOT NULL OR i.indpred IS NOT NULL AS has_expressions, i.indrelid
         FROM pg_class c
         LEFT JOIN pg_index i ON i.indexrelid = c.oid
         LEFT JOIN pg_class toasted ON toasted.reltoastrelid = coalesce(i.indrelid, c.oid)
@@ -68,20 +73,12 @@ const RELATIONS: &str = "
         JOIN pg_namespace n ON n.oid = t.relnamespace
         WHERE c.relkind IN ('r', 'm', 'S', 't', 'i') AND c.relpersistence <> 't'
     )";
-/// For each relation, a statement that fails or returns a text if it is faulty. amcheck knows heaps (access method 2) and B-trees
-/// (403); of other relations every page is read. A table's indexes follow it, while its blocks are still in the cache.
-/// A B-tree with expressions has a second statement, which does not evaluate them.
-const CHECKS: &str = "
-    SELECT table_oid, pg_relation_size(oid),
-        table_name || CASE WHEN oid = table_oid THEN '' ELSE format(' (%I)', relname) END,
-        format(CASE
-            WHEN relam = 2 OR relkind = 'S' THEN $$SELECT concat('block ', blkno, ', item ', offnum, ': ', msg)
-                FROM pg_temp.verify_heapam(%s, true, true, 'none', NULL, NULL) LIMIT 1$$
-            WHEN relam = 403 THEN $$SELECT pg_temp.bt_index_check(%s, true, true)$$
-            ELSE $$SELECT '' FROM pg_temp.pg_prewarm(%s, 'buffer', 'main', NULL, NULL)$$
-        END, oid),
-        CASE WHEN relam = 403 AND has_expressions
-            THEN format('SELECT pg_temp.bt_index_check(%s, false, false)', oid) ELSE '' END
+/// The fields of a [`Relation`]. amcheck knows heaps (access method 2) and B-trees (403). A table's indexes follow it, while its
+/// blocks are still in the cache.
+const TO_CHECK: &str = "
+    SELECT oid, table_oid, table_name || CASE WHEN oid = table_oid THEN '' ELSE format(' (%I)', relname) END,
+        CASE WHEN relam = 2 OR relkind = 'S' THEN 'heap' WHEN relam = 403 THEN 'btree' ELSE 'other' END,
+        pg_relation_size(oid), coalesce(pg_relation_size(indrelid), 0), has_expressions
     FROM relations WHERE is_valid ORDER BY table_oid, relkind = 'i', oid";
 
 /// The databases of the temporary lakebase, with a superuser to log in as.
@@ -95,7 +92,8 @@ pub(crate) struct Databases<'a> {
 /// The result of amcheck.
 #[derive(Default)]
 pub(crate) struct Checked {
-    pub(crate) relations: u64,
+    /// Where the next verification resumes.
+    pub(crate) next: Place,
     /// Name and first fault of each faulty relation.
     pub(crate) findings: Vec<String>,
     /// The indexes whose expressions fail, each with the error.
@@ -125,41 +123,72 @@ impl<'a> Databases<'a> {
         Err(format!("log in: {reason}").into())
     }
 
-    /// Checks all catalogs, and the tables of `part` with their indexes.
-    pub(crate) fn check(&self, part: Part, progress: &dyn Progress) -> Result<Checked, Failure> {
-        let mut checked = Checked::default();
+    /// Checks all catalogs, and the tables that have their turn with their indexes.
+    pub(crate) fn check(&self, proof: &Proof, scope: &mut Scope, progress: &dyn Progress) -> Result<Checked, Failure> {
+        let about = |name: &[u8]| format!("database {}", text(name));
+        let budgeted = |check: &Check| Some((check.place?, check.bytes));
+        let mut planned = Vec::new();
         for (oid, name) in &self.all {
-            let is_wanted = |table: u64| table < FIRST_USER_OID || part.has(&format!("{oid}/{table}"));
-            self.check_database(name, is_wanted, &mut checked, progress).context(format!("database {}", text(name)))?;
+            let mut checks = checks_of(*oid, self.relations(name).context(about(name))?, proof.budget_bytes);
+            scope.tables.of += checks.iter().filter_map(budgeted).map(|(_, bytes)| bytes).sum::<u64>();
+            let large = checks.iter().filter(|check| !check.extent.is_empty()).map(|check| check.relation.table);
+            scope.large_tables += large.collect::<BTreeSet<_>>().len() as u64;
+            let is_in_part = |table: u64| table < FIRST_USER_OID || proof.part.has(&format!("{oid}/{table}"));
+            checks.retain(|check| is_in_part(check.relation.table));
+            planned.push((name, checks));
+        }
+        let all = planned.iter().flat_map(|(_, checks)| checks).filter_map(budgeted);
+        let turn = Turn::new(all, proof.resume.tables, proof.budget_bytes);
+        let mut checked = Checked { next: turn.end(), ..Checked::default() };
+        for (name, mut checks) in planned {
+            checks.retain(|check| check.place.is_none_or(|place| turn.has(place)));
+            scope.relations += checks.chunk_by(|one, next| one.relation.oid == next.relation.oid).count() as u64;
+            for Check { relation, bytes, extent, .. } in checks.iter().filter(|check| check.place.is_some()) {
+                scope.tables.checked += bytes;
+                let separator = if extent.is_empty() { "" } else { ", " };
+                scope.lines.push(printable(&format!("{}{separator}{extent}", relation.name)));
+            }
+            self.check_database(name, checks, &mut checked, progress).context(about(name))?;
         }
         Ok(checked)
+    }
+
+    fn relations(&self, database: &[u8]) -> Result<Vec<Relation>, Failure> {
+        let mut session = self.connect(database, OWN_SETTINGS)?;
+        session.run_generated(ROLL_BACK_PREPARED)?;
+        let mut relations = Vec::new();
+        for [oid, table, name, kind, bytes, table_bytes, expressions] in
+            session.query([RELATIONS, TO_CHECK].concat())?
+        {
+            let kind = match &kind[..] {
+                b"heap" => Kind::Heap,
+                b"btree" => Kind::BTree { table_bytes: number(&table_bytes)?, has_expressions: expressions == b"t" },
+                _ => Kind::Other,
+            };
+            let (oid, table, bytes) = (number(&oid)?, number(&table)?, number(&bytes)?);
+            relations.push(Relation { oid, table, name: text(&name), kind, bytes });
+        }
+        Ok(relations)
     }
 
     fn check_database(
         &self,
         database: &[u8],
-        is_wanted: impl Fn(u64) -> bool,
+        checks: Vec<Check>,
         checked: &mut Checked,
         progress: &dyn Progress,
     ) -> Result<(), Failure> {
         let mut session = self.connect(database, OWN_SETTINGS)?;
-        session.run_generated(ROLL_BACK_PREPARED)?;
         session.run(FUNCTIONS, |_| {}).context("load amcheck and pg_prewarm")?;
-        let mut checks = Vec::new();
-        for [table, bytes, name, statement, fallback] in session.query([RELATIONS, CHECKS].concat())? {
-            if is_wanted(number(&table)?) {
-                checks.push((number(&bytes)?, text(&name), statement, fallback));
-            }
-        }
-        progress.begin(&format!("check database {:?}", text(database)), checks.iter().map(|(bytes, ..)| bytes).sum());
-        for (bytes, name, statement, fallback) in checks {
+        progress.begin(&format!("check database {:?}", text(database)), checks.iter().map(|check| check.bytes).sum());
+        for Check { relation: Relation { name, .. }, bytes, statement, fallback, .. } in checks {
             if checked.findings.len() >= FINDINGS_MAX {
                 break;
             }
             let mut answer = session.query(statement);
             // amcheck evaluates expressions with a restricted search path, so they may fail although all queries work.
             if let Err(SessionError::Refused { sql_state, message }) = &answer
-                && !fallback.is_empty()
+                && let Some(fallback) = fallback
                 && !SERVER_FAULTS.iter().any(|class| sql_state.starts_with(class))
             {
                 checked.warnings.push(format!(
@@ -174,7 +203,6 @@ impl<'a> Databases<'a> {
                 Err(error) => return Err(error).context(name),
             };
             checked.findings.extend(fault.map(|fault| format!("{name}: {fault}")));
-            checked.relations += 1;
             progress.advance(bytes);
         }
         Ok(())

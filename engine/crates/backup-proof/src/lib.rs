@@ -1,17 +1,21 @@
-//! Verifies a backup: reads all of it, restores it into a temporary lakebase, and has that PostgreSQL check its tables.
+//! Verifies a backup: reads its layers, restores it into a temporary lakebase, and has that PostgreSQL check its tables.
 //!
 //! It promises that the restore is the one that users run, and that every process it starts ends with it. It may not talk to the
 //! lakebase that was backed up or to its store, and writes to the backup's store only a hold and marks of damage. All calls block.
 //!
-//! For users: `docs/guides/verify-backups.md`. Read next: `copies.rs`, `temporary.rs`, `databases.rs`.
+//! For users: `docs/guides/verify-backups.md`. Read next: `budget.rs`, `copies.rs`, `temporary.rs`, `databases.rs`.
 
+mod budget;
+mod checks;
 mod configuration;
 mod copies;
 mod databases;
 mod findings;
 mod logins;
 mod part;
+mod patience;
 mod processes;
+mod scope;
 mod temporary;
 
 use std::{fmt::Display, path::PathBuf, time::Duration};
@@ -20,7 +24,7 @@ use backup_store::{BackupError, Backups, Damage, Reach, ReadingHold, Record, Sum
 use pgtypes::{ClusterId, PgMajor};
 use transfer::Progress;
 
-pub use crate::part::Part;
+pub use crate::{budget::Resume, part::Part, scope::Scope};
 use crate::{copies::Copies, databases::Databases, temporary::Temporary};
 
 /// How often to look whether a process is ready or has ended, and whether the user has interrupted.
@@ -41,6 +45,9 @@ pub struct Proof {
     pub number: Option<u64>,
     /// Which tables, and which layers of other backups, have their turn.
     pub part: Part,
+    /// The most bytes to read of each of these: layers that were verified before, layers of older backups, and tables.
+    pub budget_bytes: u64,
+    pub resume: Resume,
     pub postgres: Postgres,
     /// The user's statements, and the database that they run in.
     pub sql: Option<String>,
@@ -62,8 +69,9 @@ pub struct Proven {
     pub backup: Summary,
     /// The part of the stream that was replayed.
     pub stream: Option<Reach>,
-    pub relations: u64,
-    pub layers: usize,
+    pub scope: Scope,
+    /// For the next verification.
+    pub resume: Resume,
     /// The first index that could be checked only in part, as one line; empty if there is none.
     pub warning: String,
 }
@@ -118,8 +126,9 @@ fn examine(
     let name = format!("backup {}", backup.number);
     // The stream grows while the layers are read, which may take hours.
     let stream = if proof.number.is_none() { backups.reach(record, None)? } else { None };
-    let copies = Copies { backups, record, scratch: lakebase.private_directory(), progress };
-    let own = copies.check_own()?;
+    let copies = Copies { proof, backups, record, scratch: lakebase.private_directory(), progress };
+    let mut scope = Scope::default();
+    let own = copies.check_own(&mut scope)?;
     // The hold keeps only the run that continues the backup: objects behind a gap may be pruned by now.
     let through = stream.and_then(|reach| reach.last).map(|last| last.number);
     // PostgreSQL is started from a damaged backup, too: only its catalogs have the names of tables.
@@ -130,7 +139,7 @@ fn examine(
     }
     fail_on(&describe(&own.damaged, databases.as_ref().ok())).context(&name)?;
     let databases = databases.context(format!("{name} does not start"))?;
-    let checked = databases.check(proof.part, progress).context(&name)?;
+    let checked = databases.check(proof, &mut scope, progress).context(&name)?;
     for warning in &checked.warnings {
         eprintln!("warning: {}", findings::printable(warning));
     }
@@ -141,10 +150,11 @@ fn examine(
         let verified = databases.verify(&proof.database, sql.trim_start_matches('\u{feff}'));
         verified.map_err(|error| format!("{name}: your SQL: {error} (database {})", proof.database))?;
     }
-    let older = copies.check_older(proof.part)?;
+    let older = copies.check_older(&mut scope)?;
     fail_on(&describe(&older.damaged, Some(&databases)))
         .context(format!("{name} is sound, but not backup {}", findings::list(&older.affected)))?;
-    Ok(Proven { backup, stream, relations: checked.relations, layers: own.layers + older.layers, warning })
+    let resume = Resume { backup: backup.number, layers: own.next, older_layers: older.next, tables: checked.next };
+    Ok(Proven { backup, stream, scope, resume, warning })
 }
 
 /// A finding for each damaged copy.

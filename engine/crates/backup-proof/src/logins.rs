@@ -12,7 +12,7 @@ use wire::page::NEWEST;
 
 use crate::Failure;
 
-/// A page server that takes longer for all reads together fails the verification.
+/// A page server that takes longer for one read, without sending a part of its answer, fails the verification.
 const READ_TIME_MAX: Duration = Duration::from_secs(300);
 const GLOBAL_TABLESPACE: u32 = 1664;
 const PG_AUTHID: u32 = 1260;
@@ -33,13 +33,13 @@ pub(crate) struct Candidates {
 /// Reads the candidates as of the page server's newest position.
 pub(crate) async fn read(config: ClientConfig) -> Result<Candidates, Failure> {
     let client = PageClient::new(config)?;
-    let deadline = driver::now().after(READ_TIME_MAX);
-    let metadata = client.metadata_without_slrus(NEWEST, deadline).await?;
+    let deadline = || driver::now().after(READ_TIME_MAX);
+    let metadata = client.metadata_without_slrus(NEWEST, deadline()).await?;
     let lsn = metadata.lsn;
     let map_key = Key::metadata(Metadata::RelationMap { tablespace: GLOBAL_TABLESPACE, database: 0 });
     let (_, map) =
         metadata.values.iter().find(|(key, _)| *key == map_key).ok_or("global/pg_filenode.map is missing")?;
-    let forks = client.sizes(lsn, deadline).await?.forks;
+    let forks = client.sizes(lsn, deadline()).await?.forks;
     let read_names = async |catalog: u32, flags: &[usize]| -> Result<Vec<Vec<u8>>, Failure> {
         let missing = || format!("the catalog with OID {catalog} is missing");
         let (_, file) = pgformat::mapped_files(map).find(|(oid, _)| *oid == catalog).ok_or_else(missing)?;
@@ -50,7 +50,7 @@ pub(crate) async fn read(config: ClientConfig) -> Result<Candidates, Failure> {
         let mut names = Vec::new();
         for first_block in 0..length.blocks {
             let read = BlockRead { relation, fork, first_block, count: 1, request_lsn: lsn, not_modified_since: lsn };
-            names.extend(names_in(&client.get_pages(&read, deadline).await?.bytes, flags));
+            names.extend(names_in(&client.get_pages(&read, deadline()).await?.bytes, flags));
         }
         names.sort();
         names.dedup();

@@ -2,6 +2,8 @@
 
 use std::str::FromStr;
 
+use crate::budget::hash_of;
+
 /// One of several parts of about equal numbers of things, written `K/N`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Part {
@@ -14,8 +16,7 @@ impl Part {
     /// Whether the thing with this name belongs to the part. The answer does not depend on which other things exist, so none
     /// misses its turn when others come and go.
     pub(crate) fn has(self, name: &str) -> bool {
-        // A CRC alone is linear, and would put OIDs with a regular distance into few parts.
-        layers::stripe_hash(wal::crc32c(0, name.as_bytes()), 0) % self.count == self.number - 1
+        hash_of(name) % self.count == self.number - 1
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
     thread,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use compute_postgres::session::{Session, SessionError, text};
@@ -28,11 +28,12 @@ use crate::{
     configuration::{self, Addresses, Compute},
     findings::printable,
     logins::{self, Candidates},
+    patience::{Patience, STANDSTILL_MAX, layer_loads},
     processes::{Keys, Process},
 };
 
-/// A step of the start that takes longer fails the verification. The page server reads the index of every layer first.
-const STEP_TIME_MAX: Duration = Duration::from_secs(15 * 60);
+/// The file in the private directory that the restore writes its progress to.
+const RESTORE_PROGRESS: &str = "restore.progress";
 /// In the scratch directory.
 const SOCKET: &str = "compute/run/.s.PGSQL.5432";
 /// How many of each member's last log lines are shown after a failure.
@@ -76,6 +77,7 @@ impl<'a> Temporary<'a> {
                 safekeeper_admin: reserve()?,
                 pages: reserve()?,
                 pageserver_admin: reserve()?,
+                pageserver_metrics: reserve()?,
                 compute_admin: reserve()?,
             },
             _reserved_ports: reserved,
@@ -165,6 +167,7 @@ impl<'a> Temporary<'a> {
             &format!("--object-storage={store}"),
             &format!("--cluster={}", self.cluster),
             &format!("--scratch={}", self.private.display()),
+            &format!("--progress-to={}", self.private.join(RESTORE_PROGRESS).display()),
         ];
         let through = through.map(|through| format!("--stream-through={through}"));
         let arguments: Vec<&str> = arguments.into_iter().chain(through.as_deref()).collect();
@@ -223,15 +226,16 @@ impl<'a> Temporary<'a> {
     }
 
     fn wait_for<T>(&self, what: &str, mut poll: impl FnMut() -> Result<Option<T>, Failure>) -> Result<T, Failure> {
-        let began = Instant::now();
-        while began.elapsed() < STEP_TIME_MAX {
+        let mut patience = Patience::new(Instant::now());
+        let restored = || fs::metadata(self.private.join(RESTORE_PROGRESS)).map_or(0, |file| file.len());
+        while patience.lasts(Instant::now(), || restored() + layer_loads(&self.addresses.pageserver_metrics)) {
             thread::sleep(POLL_INTERVAL);
             self.check()?;
             if let Some(result) = poll()? {
                 return Ok(result);
             }
         }
-        Err(format!("waited {} s for {what} in vain", STEP_TIME_MAX.as_secs()).into())
+        Err(format!("{what} has made no progress for {} s", STANDSTILL_MAX.as_secs()).into())
     }
 
     fn check(&self) -> Result<(), Failure> {

@@ -15,13 +15,20 @@ use crate::{
 pub(crate) const ADVICE: &str = "exempt backups from the lifecycle rule, or declare a `renewAfter` below its age";
 
 const READS_AT_ONCE: usize = 32;
+/// The most copies that a restore tries.
+const SAMPLE_MAX: usize = 256;
 /// By default, S3 archives no smaller object.
 const ARCHIVED_BYTES_MIN: u64 = 128 << 10;
 
 impl Backups {
-    /// Fails unless the store hands out all copies of `record` that it has. A page server would wait for them without end.
+    /// Fails if copies of `record` are archived, which no page server could read. Of a large backup it tries only a sample, so that
+    /// a restore takes the same time at any size.
     pub(crate) fn check_readable(&self, record: &Record) -> Result<(), BackupError> {
-        let archived = self.archived(record.copies.iter())?;
+        let sample = sample_of(&record.copies);
+        let mut archived = self.archived(sample.iter().copied())?;
+        if !archived.is_empty() && sample.len() < record.copies.len() {
+            archived = self.archived(record.copies.iter())?;
+        }
         let Some(first) = archived.first() else { return Ok(()) };
         Err(BackupError::Refused(format!(
             "{} layers of backup {} are archived, such as {}: bring them back from the archive tier with your provider's tools, \
@@ -57,5 +64,34 @@ impl Backups {
         });
         let found = ask(&self.storage, |_| reads.buffer_unordered(READS_AT_ONCE).try_collect::<Vec<_>>())?;
         Ok(found.into_iter().flatten().collect())
+    }
+}
+
+/// At most [`SAMPLE_MAX`] copies, evenly spread over all ages. The first is the oldest large one, which a rule by age takes first.
+fn sample_of(copies: &[StoredCopy]) -> Vec<&StoredCopy> {
+    let mut by_age: Vec<&StoredCopy> = copies.iter().collect();
+    by_age.sort_by_key(|copy| (copy.bytes < ARCHIVED_BYTES_MIN, copy.name.backup));
+    by_age.into_iter().step_by(copies.len().div_ceil(SAMPLE_MAX).max(1)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use layers::{LayerId, ShardGeneration, ShardId};
+    use pgtypes::BranchId;
+
+    use super::*;
+
+    /// Regression: a restore sent a request for each layer before it began.
+    #[test]
+    fn restore_tries_all_copies_of_a_small_backup_and_a_bounded_sample_with_the_oldest_of_a_large_one() {
+        for (count, tried) in [(0, 0), (256, 256), (8000, 250), (1_000_000, 256)] {
+            let layer =
+                LayerId { branch: BranchId([1; 16]), shard: ShardId(0), generation: ShardGeneration(1), number: 1 };
+            let copy =
+                |backup| StoredCopy { name: CopyName { backup, layer, checksum: None }, bytes: 1 << 20, made: 0 };
+            let copies: Vec<StoredCopy> = (1..=count).rev().map(copy).collect();
+            let sample = sample_of(&copies);
+            assert_eq!((tried, copies.last()), (sample.len(), sample.first().copied()));
+        }
     }
 }

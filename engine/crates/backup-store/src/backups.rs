@@ -1,6 +1,10 @@
 //! The backups of one lakebase in their store: finds them, and reads and writes their records.
 
-use std::{collections::BTreeMap, path::Path, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    str::FromStr,
+};
 
 use pgtypes::ClusterId;
 use remote_storage::{ClusterDescription, CopyName, Obstacle, PutNew, RemoteStorage, StoredCopy};
@@ -150,6 +154,17 @@ impl Backups {
     /// The keys may not write.
     pub fn mark_damaged(&self, copy: &StoredCopy) -> Result<(), BackupError> {
         self.put_empty(&self.key(MARKS, copy.name))
+    }
+
+    /// The copies of `record` that are missing, have another length, or are marked as damaged. Reads only lists.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn suspects(&self, record: &Record) -> Result<BTreeSet<StoredCopy>, BackupError> {
+        let (stored, marked) = (self.list::<CopyName>(COPIES)?, self.list::<CopyName>(MARKS)?);
+        let is_suspect =
+            |copy: &StoredCopy| stored.get(&copy.name) != Some(&copy.bytes) || marked.contains_key(&copy.name);
+        Ok(record.copies().filter(is_suspect).collect())
     }
 
     /// The URLs of the copies that are marked as damaged.

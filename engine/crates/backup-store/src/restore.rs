@@ -13,7 +13,7 @@ use futures_util::future::try_join_all;
 use layers::{LayerId, Manifest, ShardGeneration};
 use pgtypes::{BranchId, ClusterId, LogId};
 use remote_storage::{
-    BORROWED_FORMAT, Borrowed, BranchLists, ClusterDescription, PutNew, RemoteStorage, ShardError, ShardMaps,
+    BORROWED_FORMAT, Borrowed, BranchLists, ClusterDescription, CopyName, PutNew, RemoteStorage, ShardError, ShardMaps,
     ShardStore, StoredCopy, block_on, layer_key,
 };
 use shard::KeptFiles;
@@ -21,7 +21,7 @@ use shardstore::{Branch, BranchStep, ShardMap};
 use transfer::Progress;
 
 use crate::{
-    backups::Backups,
+    backups::{Backups, COPIES},
     error::{BackupError, ask},
     holds::Hold,
     layer_copy::{Download, for_each_copy},
@@ -102,7 +102,7 @@ impl Backups {
     /// each other.
     ///
     /// # Errors
-    /// A store fails, or the lakebase exists.
+    /// A store fails, the backup lacks a layer, or the lakebase exists.
     pub fn restore(
         &self,
         record: &Record,
@@ -118,6 +118,10 @@ impl Backups {
         let copies = record.copies().filter(|copy| named.contains(&copy.name.layer)).collect();
         let loan = Loan { backups: self.clone(), storage: storage.clone(), cluster, copies };
         let missing = loan.missing()?;
+        // A verification starts from a damaged backup, too, to name the tables.
+        if copying != Copying::Never {
+            self.require_stored(record, &missing)?;
+        }
         // An earlier attempt may have copied layers of these names from the backup of another history.
         let absent: BTreeSet<_> = missing.iter().collect();
         let present: Vec<_> = loan.copies.iter().filter(|copy| !absent.contains(copy)).copied().collect();
@@ -156,6 +160,19 @@ impl Backups {
             loan.end()?;
         }
         Ok(description)
+    }
+
+    /// Fails if the store lacks one of `copies`, or has it with another length. Reads only a list. Nothing else would notice
+    /// before a query does, since a start reads few layers.
+    fn require_stored(&self, record: &Record, copies: &[StoredCopy]) -> Result<(), BackupError> {
+        let stored = self.list::<CopyName>(COPIES)?;
+        let Some(lost) = copies.iter().find(|copy| stored.get(&copy.name) != Some(&copy.bytes)) else { return Ok(()) };
+        Err(BackupError::Refused(format!(
+            "backup {}: layer {} is lost: {} is missing or has another length; bring it back, or restore another backup",
+            record.summary().number,
+            lost.name.layer,
+            self.storage.url_of(&lost.name.key(self.cluster))
+        )))
     }
 }
 

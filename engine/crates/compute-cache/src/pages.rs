@@ -460,9 +460,9 @@ async fn slots(client: &PageClient, at: Lsn) -> Result<Slots, String> {
 
 /// Fetches the pages of each of the `reads`.
 pub(crate) async fn read(client: &PageClient, reads: &[BlockRead]) -> Result<Vec<Vec<u8>>, PageError> {
-    let deadline = now().after(BASE_BACKUP_LIMIT);
     let mut pages = Vec::with_capacity(reads.len());
     for portion in reads.chunks(READS_AT_ONCE) {
+        let deadline = now().after(BASE_BACKUP_LIMIT);
         let answers = portion.iter().map(async |read| match read.count {
             // The init fork of a heap is empty, and a request for no pages is not allowed.
             0 => Ok(Vec::new()),

@@ -16,7 +16,8 @@ use wire::page::{NEWEST, PageErrorCode};
 
 use crate::{cache::LEASE_SECONDS, pages::read, start_metadata::start_metadata};
 
-/// Longest time for one request of a base backup. After that the agent reports the delay and asks again.
+/// Longest time for one request of a base backup, unless parts of its answer keep arriving. After that the agent reports the
+/// delay and asks again.
 pub const BASE_BACKUP_LIMIT: Duration = Duration::from_secs(10);
 
 /// Everything from which a PGDATA as of a checkpoint's redo position is made.
@@ -97,8 +98,8 @@ pub async fn replica_base(
     safekeepers: &[String],
     greeting: &Greeting,
 ) -> Result<ReplicaBase, ReplicaBaseError> {
+    let newest = client.metadata_without_slrus(NEWEST, now().after(BASE_BACKUP_LIMIT)).await?;
     let deadline = now().after(BASE_BACKUP_LIMIT);
-    let newest = client.metadata_without_slrus(NEWEST, deadline).await?;
     let is_free_space_map = |value: &_| MapPart::of_value(value).is_some();
     let (newest_maps, newest): (Vec<_>, Vec<_>) = newest.values.into_iter().partition(is_free_space_map);
     let place = LastCheckpoint::of(newest)?;

@@ -190,7 +190,7 @@ fn create(arguments: &CreateArguments) -> CommandResult {
 }
 
 /// A value that the operator passes in the environment, since an older engine would refuse an option that it does not know.
-fn variable<T: FromStr<Err: std::fmt::Display>>(name: &str) -> Result<Option<T>, String> {
+pub(crate) fn variable<T: FromStr<Err: std::fmt::Display>>(name: &str) -> Result<Option<T>, String> {
     let parsed = std::env::var_os(name).map(|text| text.to_string_lossy().parse::<T>());
     parsed.transpose().map_err(|error| format!("{name}: {error}"))
 }

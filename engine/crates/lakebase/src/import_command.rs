@@ -8,10 +8,12 @@ use remote_storage::{ClusterDescription, RemoteStorage};
 use transfer::{
     PgData,
     import::{self, Import},
+    relation_forks,
 };
 
 use crate::{
     CommandResult,
+    backup_command::variable,
     transfer_progress::{ProgressArguments, with_progress},
 };
 
@@ -33,6 +35,9 @@ pub(crate) struct Arguments {
     /// Page servers that the pages are divided among
     #[arg(long, value_name = "N", default_value_t = 1)]
     shards: u32,
+    /// Use more than --shards page servers if the size of the data needs them, up to this many (or LAKEBASE_SHARDS_MAX)
+    #[arg(long, value_name = "N")]
+    shards_max: Option<u32>,
     /// Blocks of a relation that stay together on one page server; it can never be changed
     #[arg(long, value_name = "N", default_value_t = Striping::DEFAULT.stripe_blocks, value_parser = parse_stripe_blocks)]
     stripe_blocks: u32,
@@ -58,10 +63,17 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         cluster: arguments.cluster.unwrap_or_else(|| ClusterId(*uuid::Uuid::new_v4().as_bytes())),
         branch: arguments.branch.unwrap_or_else(|| BranchId(*uuid::Uuid::new_v4().as_bytes())),
     };
+    let shards = match shards_max(arguments.shards_max)? {
+        0 => arguments.shards,
+        most => {
+            let pages = relation_forks(&pgdata.directory)?.iter().map(|files| u64::from(files.blocks)).sum();
+            layers::first_shard_count(layers::index_bytes_of_pages(pages), arguments.shards, most)
+        }
+    };
     let import = Import {
         pgdata,
         log,
-        shards: arguments.shards,
+        shards,
         striping: Striping { stripe_blocks: arguments.stripe_blocks },
         layer_bytes_target: import::LAYER_BYTES_TARGET,
         scratch: arguments.scratch.clone(),
@@ -77,6 +89,11 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         imported.layer_bytes as f64 / f64::from(1 << 20)
     );
     Ok(())
+}
+
+/// The value of `--shards-max`; 0 without one. The operator uses the variable, which an older engine ignores.
+pub(crate) fn shards_max(option: Option<u32>) -> Result<u32, String> {
+    Ok(option.or(variable("LAKEBASE_SHARDS_MAX")?).unwrap_or(0).min(shardstore::SHARDS_MAX as u32))
 }
 
 /// Prints what the configuration files of a new lakebase's members need.

@@ -8,13 +8,13 @@ use std::{
     time::Instant,
 };
 
-use backup_proof::{Part, Postgres, Proof, Proven};
+use backup_proof::{Part, Postgres, Proof, Proven, Resume};
 use pgtypes::PgMajor;
 use serde_json::json;
 
 use crate::{
     CommandResult,
-    backup_command::{Source, write_report},
+    backup_command::{Source, variable, write_report},
     transfer_progress::{ProgressArguments, with_progress},
 };
 
@@ -37,6 +37,14 @@ pub(crate) struct Arguments {
     /// Check only the Kth of N parts of the tables, and of the layers that only older backups have
     #[arg(long, value_name = "K/N", default_value = "1/1")]
     part: Part,
+    /// Read the new layers, and at most this much each of earlier layers, of layers of older backups, and of tables, such as
+    /// 64GiB (or LAKEBASE_BUDGET). Without it, everything is checked
+    #[arg(long, value_name = "SIZE")]
+    budget: Option<Budget>,
+    /// Go on where the last verification with --budget has stopped, as it has printed (or LAKEBASE_RESUME). Without it, all layers
+    /// are new
+    #[arg(long, value_name = "TOKEN")]
+    resume: Option<Resume>,
     /// File with your own statements. An error fails the verification, and so does a boolean that is false or null
     #[arg(long, value_name = "FILE")]
     sql: Option<PathBuf>,
@@ -56,16 +64,32 @@ pub(crate) struct Arguments {
     progress: ProgressArguments,
 }
 
+/// A size in bytes.
+#[derive(Clone, Copy)]
+struct Budget(u64);
+
+impl std::str::FromStr for Budget {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Budget, Self::Err> {
+        member_files::parse_size(text).filter(|bytes| *bytes > 0).map(Budget).ok_or("expected a size such as 64GiB")
+    }
+}
+
 pub(crate) fn run(arguments: &Arguments) -> CommandResult {
     let began = Instant::now();
     // Find mistakes now: PostgreSQL starts only after all layers are read, which may take hours.
     check_user(arguments.postgres_user.as_deref())?;
     let read = |path: &Path| fs::read_to_string(path).map_err(|error| format!("--sql: {}: {error}", path.display()));
+    // The operator uses the variables, which an older engine ignores.
+    let budget = arguments.budget.or(variable("LAKEBASE_BUDGET")?);
     let proof = Proof {
         from: arguments.source.from.clone(),
         of: arguments.source.of,
         number: arguments.number,
         part: arguments.part,
+        budget_bytes: budget.map_or(u64::MAX, |budget| budget.0),
+        resume: arguments.resume.or(variable("LAKEBASE_RESUME")?).unwrap_or_default(),
         postgres: Postgres {
             bin_dirs: by_major(&arguments.postgres_bin)?,
             vfs_library: existing("--vfs-library", &arguments.vfs_library)?,
@@ -76,10 +100,17 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         database: arguments.database.clone(),
         scratch: existing("--scratch", &arguments.scratch)?,
     };
-    let Proven { backup, stream, relations, layers, warning } =
+    let Proven { backup, stream, scope, resume, warning } =
         with_progress(&arguments.progress, move |progress| backup_proof::prove(&proof, progress))?
             .map_err(|failure| -> Box<dyn std::error::Error> { failure })?;
-    let took = began.elapsed();
+    let (took, layers, relations, summary) = (began.elapsed(), scope.layers(), scope.relations, scope.summary());
+    if budget.is_some() && !summary.is_empty() {
+        scope.lines.iter().for_each(|line| println!("checked: {line}"));
+        println!("checked in all: {summary}");
+    }
+    if budget.is_some() {
+        println!("the next verification goes on with --resume {resume}");
+    }
     println!(
         "backup {} is verified: {layers} layers and {relations} relations in {:.1} s",
         backup.number,
@@ -90,6 +121,10 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         "newest_commit": backup.newest_commit,
         "relations": relations,
         "layers": layers,
+        "layer_bytes": scope.layer_bytes,
+        "table_bytes": scope.table_bytes(),
+        "scope": summary,
+        "resume": resume.to_string(),
         "warning": warning,
         "took_ms": took.as_millis(),
     });

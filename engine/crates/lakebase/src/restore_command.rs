@@ -13,7 +13,7 @@ use transfer::{Progress, export::Moment};
 use crate::{
     CommandResult,
     backup_command::Source,
-    import_command::print_lakebase,
+    import_command::{print_lakebase, shards_max},
     mounted_backup::ChosenBackup,
     start_log, store,
     stored_shards::{self, Failure},
@@ -42,6 +42,9 @@ pub(crate) struct Arguments {
     /// Page servers that the pages are divided among
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     shards: u32,
+    /// Use more than --shards page servers if the size of the data needs them, up to this many (or LAKEBASE_SHARDS_MAX)
+    #[arg(long, value_name = "N")]
+    shards_max: Option<u32>,
     /// Copy all layers now. Without it page servers copy them while the database runs, and need the backup's keys until then
     #[arg(long)]
     copy_first: bool,
@@ -115,8 +118,13 @@ fn restore(arguments: &Arguments, progress: &dyn Progress) -> Result<ClusterDesc
         }
     };
     let mounted = chosen.mount(log.cluster, &arguments.scratch)?;
-    let span = |index| Span { shard: ShardId(index), range: HashRange::even_part(index, arguments.shards) };
-    let spans = (0..arguments.shards).map(|index| span(index).into()).collect();
+    let (least, most) = (arguments.shards, shards_max(arguments.shards_max)?);
+    let spans = move |index_bytes| {
+        let count = layers::first_shard_count(index_bytes, least, most);
+        (0..count)
+            .map(|index| Span { shard: ShardId(index), range: HashRange::even_part(index, count) }.into())
+            .collect()
+    };
     let (branch, shards) =
         stored_shards::branch(&mounted, chosen.replay(progress)?, log.branch, chosen.at, spans, progress)
             .map_err(|failure| chosen.explain(failure))?;

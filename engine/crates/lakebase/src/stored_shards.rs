@@ -92,7 +92,8 @@ impl StoredShards {
     }
 }
 
-/// Derives the first `shards` of a branch `id` that begins with a backup and its `stream` as of `at`.
+/// Derives the first `shards` of a branch `id` that begins with a backup and its `stream` as of `at`. See
+/// [`pageserver::branch_stored`].
 ///
 /// # Errors
 /// The backup lacks the moment or is damaged, or the user interrupts.
@@ -101,7 +102,7 @@ pub(crate) fn branch(
     stream: Option<Replay>,
     id: BranchId,
     at: Option<Moment>,
-    shards: Vec<ShardRange>,
+    shards: impl FnOnce(u64) -> Vec<ShardRange> + Send + 'static,
     progress: &dyn Progress,
 ) -> Result<(Branch, Vec<FirstShard>), Failure> {
     let MountedBackup { url, description, scratch } = backup;
@@ -112,10 +113,15 @@ pub(crate) fn branch(
     }
     let (writes, at) = (backup.written(), wanted(at));
     let (said, hear) = mpsc::channel();
-    // The receiver is gone only after an interrupt.
-    thread::Builder::new()
-        .spawn(move || drop(said.send(pageserver::branch_stored(config, &writes, stream, id, at, shards))))?;
+    let (replayed, steps) = mpsc::channel();
+    progress.begin("read the backup and its stream", stream.as_ref().map_or(1, Replay::bytes));
+    // The receivers are gone only after an interrupt.
+    let progressed = move |bytes| replayed.send(bytes).unwrap_or(());
+    thread::Builder::new().spawn(move || {
+        drop(said.send(pageserver::branch_stored(config, &writes, stream, id, at, shards, progressed)));
+    })?;
     loop {
+        steps.try_iter().for_each(|bytes| progress.advance(bytes));
         match hear.recv_timeout(LOOK) {
             Err(mpsc::RecvTimeoutError::Timeout) if progress.is_interrupted() => return Err("interrupted".into()),
             Err(mpsc::RecvTimeoutError::Timeout) => {}

@@ -15,6 +15,8 @@ use transfer::Progress;
 
 /// Least time between two updates.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The file gets a line at least this often while there is progress: one percent of a large transfer may take very long.
+const FILE_INTERVAL: Duration = Duration::from_secs(60);
 /// Rate and time left are shown after this time and the first percent. Earlier they would measure only the start.
 const ESTIMATE_AFTER: Duration = Duration::from_secs(1);
 /// Signal numbers, see `signal(7)`.
@@ -24,7 +26,7 @@ const SIGTERM: i32 = 15;
 /// Options for reporting progress to other places than the terminal.
 #[derive(clap::Args, Clone)]
 pub(crate) struct ProgressArguments {
-    /// File that gets a line for each percent that is done, with the time that is left
+    /// File that gets a line for each percent and each minute of progress, with the time that is left
     #[arg(long, value_name = "FILE")]
     progress_to: Option<PathBuf>,
 }
@@ -43,8 +45,8 @@ struct Line {
     total: u64,
     began: Instant,
     printed: Option<Instant>,
-    /// The percentage in the last line of the file.
-    percent: Option<u64>,
+    /// The percentage in the last line of the file, and when that was written.
+    filed: Option<(u64, Instant)>,
 }
 
 impl Printer {
@@ -61,7 +63,7 @@ impl Printer {
 
 impl Line {
     fn new(what: &str, total: u64) -> Line {
-        Line { what: what.to_owned(), total, began: Instant::now(), printed: None, percent: None }
+        Line { what: what.to_owned(), total, began: Instant::now(), printed: None, filed: None }
     }
 }
 
@@ -89,9 +91,9 @@ impl Progress for Printer {
         }
         let percent = percent_of(done, line.total);
         if let Some(mut file) = self.file.as_ref()
-            && line.percent != Some(percent)
+            && line.filed.is_none_or(|(filed, at)| filed != percent || now - at >= FILE_INTERVAL)
         {
-            line.percent = Some(percent);
+            line.filed = Some((percent, now));
             // Write the line with a single call, so that a reader never finds half a line.
             let _ = file.write_all(format!("{text}\n").as_bytes());
         }

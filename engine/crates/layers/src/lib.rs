@@ -24,6 +24,7 @@ mod format;
 mod gc;
 mod identity;
 mod index;
+mod index_size;
 mod key;
 mod manifest;
 mod map;
@@ -45,6 +46,7 @@ pub use identity::{
     Entry, LayerDescription, LayerId, LayerIdentity, LayerKind, LsnRange, PieceId, ShardGeneration, ShardId, ValueKind,
 };
 pub use index::{Cursor, Index, VALUES_MAX, ValueEntry, Values};
+pub use index_size::{first_shard_count, index_bytes_of, index_bytes_of_pages};
 pub use key::{HashRange, KEY_BYTES, Key, KeyKind, KeyRange, Metadata, Slru, Striping, UnknownKey, stripe_hash};
 pub use manifest::{MANIFEST_LAYERS_MAX, MANIFEST_VERSION, Manifest, ManifestError};
 pub use map::{Edit, LayerMap, MapError};

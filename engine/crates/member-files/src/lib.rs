@@ -21,4 +21,4 @@ pub use keys::{Change, DurationText, Key, SizeText, keys};
 pub use memory_limit::memory_limit;
 pub use ports::check_ports;
 pub use tls::{TlsConfig, TlsMode};
-pub use values::{LogFormat, duration, member, size};
+pub use values::{LogFormat, duration, member, parse_size, size};

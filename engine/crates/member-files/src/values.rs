@@ -38,9 +38,14 @@ pub fn member<'de, D: Deserializer<'de>>(deserializer: D) -> Result<MemberId, D:
 /// The text has another form, or the size is too large.
 pub fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let text = String::deserialize(deserializer)?;
-    quantity(&text, SIZES).ok_or_else(|| {
+    parse_size(&text).ok_or_else(|| {
         de::Error::custom(format!("{text:?} is not a size: expected a number with a unit, as in \"256MiB\""))
     })
+}
+
+/// Like [`size`], for a text.
+pub fn parse_size(text: &str) -> Option<u64> {
+    quantity(text, SIZES)
 }
 
 /// Reads a duration such as `60s`. `example` is a reasonable value for this setting, for the error message.

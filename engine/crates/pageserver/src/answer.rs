@@ -28,6 +28,7 @@ use crate::{
     served_page::finish_page,
     server::{ANSWERS_BYTES_MAX, Session, check_term},
     state::KeyClass,
+    working::Working,
 };
 
 pub use from_memory::answer_from_memory;
@@ -329,6 +330,8 @@ fn describe(fault: &ReadFault, relation: RelFileLocator, fork: Fork, block: u32,
 
 async fn sizes(owner: &Owner, session: &Session, request: GetSizes) -> Result<(), Failure> {
     let lsn = base_backup_position(owner, request.at).await?;
+    let empty = Sizes { id: request.id, lsn, entries: Vec::new(), last: false };
+    let _working = Working::begin(owner, session, PageMessage::Sizes(empty));
     let mut entries: Vec<StripeLength> = Vec::new();
     let entry =
         |of: StripeOf, length: u32| StripeLength { relation: of.relation, fork: of.fork, stripe: of.stripe, length };
@@ -372,6 +375,8 @@ async fn metadata(owner: &Owner, session: &Session, request: GetMetadata) -> Res
         return Err((PageErrorCode::WrongShardOwner, MOVED.to_owned()));
     }
     let lsn = base_backup_position(owner, request.at).await?;
+    let empty = MetadataPart { id: request.id, lsn, pieces: Vec::new(), last: false };
+    let _working = Working::begin(owner, session, PageMessage::MetadataPart(empty));
     // Files that wait for a position are newer than those in layers.
     let newer = if lsn >= owner.positions.ingested() { owner.intake.waiting_advisories() } else { BTreeMap::new() };
     let mut keys = owner.lookup.keys_at(lsn, KeyClass::Metadata, false).await.map_err(|fault| failure_of(&fault))?;

@@ -68,6 +68,12 @@ pub struct Status {
     pub level1_layers: usize,
     /// Bytes of all layers.
     pub layer_bytes: u64,
+    /// About the memory that the indexes take which reads of the newest position need; 0 for a moment after the start.
+    #[serde(default)]
+    pub index_bytes_needed: u64,
+    /// The memory for those indexes. Beyond it, some reads first load an index.
+    #[serde(default)]
+    pub index_bytes_max: u64,
     /// Bytes of the layers that no read of the newest position needs.
     #[serde(default)]
     pub history_bytes: u64,

@@ -39,6 +39,8 @@ pub struct HistoryFigures {
     pub begins_ms: u64,
     /// Bytes of the layer files that no read of the newest position needs.
     pub bytes: u64,
+    /// About the memory of the indexes of the other layers.
+    pub index_bytes: u64,
 }
 
 /// Which older positions stay readable: those within the retention, and those that readers have leased.
@@ -114,7 +116,7 @@ pub async fn show_figures(owner: Rc<Owner>) {
     loop {
         let sequence = owner.storage.manifest().sequence;
         let mut figures =
-            HistoryFigures { bytes: history_bytes(owner.state.borrow().map()), ..owner.history.figures() };
+            HistoryFigures { begins_ms: owner.history.figures().begins_ms, ..sizes_of(owner.state.borrow().map()) };
         let bounds = Some((owner.horizon(), Floor::of(owner.state.borrow().map())));
         let mut pause = FIGURES_PAUSE;
         if owner.range().begin == 0 && searched != bounds {
@@ -137,14 +139,19 @@ pub async fn show_figures(owner: Rc<Owner>) {
     }
 }
 
-/// Bytes of the files that would go if the horizon were at the end of the layers.
-fn history_bytes(map: &LayerMap) -> u64 {
+/// The figures without the time. The history consists of the files that would go if the horizon were at the end of the layers.
+pub fn sizes_of(map: &LayerMap) -> HistoryFigures {
     let mut newest = map.clone();
     newest.raise_horizon(map.through());
     let removed: BTreeSet<_> = collect(&newest).remove.into_iter().collect();
     let is_first = |layer: &&LayerDescription| map.layer(layer.id) == Some(*layer);
     let goes = |layer: &&LayerDescription| map.pieces_of(layer.id).all(|piece| removed.contains(&piece.piece()));
-    map.layers().filter(is_first).filter(goes).map(|layer| layer.file_bytes).sum()
+    let (history, needed): (Vec<&LayerDescription>, Vec<_>) = map.layers().filter(is_first).partition(goes);
+    HistoryFigures {
+        begins_ms: 0,
+        bytes: history.iter().map(|layer| layer.file_bytes).sum(),
+        index_bytes: needed.into_iter().map(layers::index_bytes_of).sum(),
+    }
 }
 
 /// The position from which the state as of `history` ago can be found and read.

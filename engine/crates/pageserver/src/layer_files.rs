@@ -382,12 +382,14 @@ impl LayerFiles {
             let at = (place.offset - begin) as usize;
             let Some(block) = run.get(at..at + place.bytes as usize) else { return };
             if let Ok(block) = index.decode_block(number, block) {
+                self.metrics.layer_loads.inc();
                 self.blocks.put_ahead(layer, number, Rc::new(block));
             }
         }
     }
 
     fn keep(&self, layer: LayerId, number: u32, block: Vec<u8>) -> Rc<Vec<u8>> {
+        self.metrics.layer_loads.inc();
         let block = Rc::new(block);
         self.blocks.put(layer, number, block.clone());
         block
@@ -398,6 +400,12 @@ impl LayerFiles {
     /// # Errors
     /// [`LayerFault`].
     pub async fn load_index(self: &Rc<Self>, layer: &LayerDescription) -> Result<Arc<Index>, LayerFault> {
+        let index = self.read_index(layer).await?;
+        self.metrics.layer_loads.inc();
+        Ok(index)
+    }
+
+    async fn read_index(&self, layer: &LayerDescription) -> Result<Arc<Index>, LayerFault> {
         let id = layer.id;
         self.check_lost(id)?;
         if let Some(file) = self.local(id).await {

@@ -66,6 +66,7 @@ mod tasks;
 mod troubles;
 mod verify;
 mod warm;
+mod working;
 
 pub use config::Config;
 pub use moment::Wanted;

@@ -83,6 +83,8 @@ pub struct Metrics {
     pub local_bytes: Gauge<u64, AtomicU64>,
     /// Local copies that were evicted to make room.
     pub evictions: Counter,
+    /// Successful reads of layers. The operator and readers take its growth for progress.
+    pub layer_loads: Counter,
     /// Memory of the open layer and frozen layers.
     pub memory_bytes: Gauge<u64, AtomicU64>,
     /// Memory of layer indexes.
@@ -143,6 +145,7 @@ impl Metrics {
             lost_layers: Gauge::default(),
             local_bytes: Gauge::default(),
             evictions: Counter::default(),
+            layer_loads: Counter::default(),
             memory_bytes: Gauge::default(),
             index_bytes: Gauge::default(),
             orphans: Counter::default(),
@@ -226,6 +229,8 @@ impl Metrics {
         registry.register("damaged_files", "Local layer files that were damaged", self.damaged_files.clone());
         registry.register("lost_layers", "Layers whose object is lost or damaged", self.lost_layers.clone());
         registry.register_with_unit("local", "Local layer files", Unit::Bytes, self.local_bytes.clone());
+        let help = "Indexes, blocks and files of layers that were loaded; shows the progress of a start";
+        registry.register("layer_loads", help, self.layer_loads.clone());
         registry.register("evictions", "Local layer files removed to make room", self.evictions.clone());
         registry.register_with_unit("memory", "Open and frozen layers", Unit::Bytes, self.memory_bytes.clone());
         registry.register_with_unit("index", "Indexes of layer files in memory", Unit::Bytes, self.index_bytes.clone());

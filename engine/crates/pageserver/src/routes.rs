@@ -180,6 +180,8 @@ impl Owner {
             level0_layers: count(|layer| layer.kind == LayerKind::Delta && layer.level == 0),
             level1_layers: count(|layer| layer.kind == LayerKind::Delta && layer.level > 0),
             layer_bytes: file_bytes.values().sum(),
+            index_bytes_needed: self.history.figures().index_bytes,
+            index_bytes_max: state.indexes().bytes_max(),
             history_bytes: self.history.figures().bytes,
             history_begins_ms: self.history.figures().begins_ms,
             history_period_ms: u64::try_from(self.process.config.retention.history.as_millis()).unwrap_or(u64::MAX),

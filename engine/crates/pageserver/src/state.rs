@@ -111,6 +111,10 @@ impl IndexTable {
         self.bytes
     }
 
+    pub fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
     /// Whether a further index of average size would displace another one.
     pub fn is_full(&self) -> bool {
         self.bytes + self.bytes / (self.kept.len() as u64).max(1) >= self.bytes_max

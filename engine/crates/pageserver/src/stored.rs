@@ -1,7 +1,7 @@
 //! Reads a shard from object storage alone, for a backup or a lakebase whose safekeepers are lost. It reads WAL only from the
 //! archive or a backup's stream, has no writer to fence, and writes nothing to object storage.
 
-use std::{path::Path, rc::Rc};
+use std::{path::Path, rc::Rc, sync::Arc, time::Duration};
 
 use admin::ApiError;
 use backup_store::{FirstShard, Replay};
@@ -17,9 +17,10 @@ use crate::{
     branch_routes::NewBranch,
     config::Config,
     data_dir::DataDir,
-    flush,
+    flush, history,
     moment::{Wanted, unix_ms},
     owner::Owner,
+    process::Process,
     replay::take_stream,
     server, start,
     start_error::{StartError, doing},
@@ -29,6 +30,9 @@ use crate::{
 /// How far the generation of a page server that only reads object storage lies above that of the newest owner. An owner that is
 /// still alive, and its successors in the meantime, then have lower ones.
 const GENERATIONS_AHEAD: u64 = 1 << 20;
+
+/// How often the progress of a restore is reported. A small one has ended before.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serves the shard's pages on a port until the process stops. Calls `ready` with the port once everything in the archive is
 /// ingested, and `stream` up to its moment. One process may serve several shards, each on its own thread.
@@ -67,6 +71,9 @@ pub fn serve_stored(
 /// Derives the first `shards` of a branch `id` from a shard that has all hashes. Opens no port, and leaves it to the caller to store
 /// the result, with the layers that `stream` has left in `writes`. Otherwise like [`serve_stored`].
 ///
+/// `shards` gets the memory that the indexes of the newest state need. `progressed` gets the bytes of WAL that were replayed since its
+/// last call, and is called with 0 if only layers were loaded.
+///
 /// # Errors
 /// The shard lacks the moment, or its layers are damaged.
 pub fn branch_stored(
@@ -75,11 +82,13 @@ pub fn branch_stored(
     stream: Option<Replay>,
     id: BranchId,
     at: Wanted,
-    shards: Vec<ShardRange>,
+    shards: impl FnOnce(u64) -> Vec<ShardRange>,
+    progressed: impl Fn(u64) + 'static,
 ) -> Result<(Branch, Vec<FirstShard>), Box<dyn std::error::Error + Send + Sync>> {
     let (driver, storage, data_dir) = open(&mut config, writes)?;
     driver::run_core(async move {
         let (process, _, _jobs) = start::process(config, driver, None, 0);
+        driver::spawn(report_progress(process.clone(), progressed));
         let owner = attach::attach(&process, storage, &data_dir).await?;
         let refusal = |error: ApiError| match owner.files.lost().pop_first() {
             Some((layer, cause)) => format!("layer {layer} is lost: {cause}"),
@@ -102,12 +111,25 @@ pub fn branch_stored(
         };
         // The time is only shown, so a restore goes on without it.
         let commit_ms = owner.lookup.commit_time_at(lsn).await.ok().flatten().map_or(0, unix_ms);
+        let shards = shards(history::sizes_of(owner.state.borrow().map()).index_bytes);
         let new = NewBranch { name: String::new(), lsn, commit_ms, shards, keeps_history: false, expires_ms: 0 };
         let branch = owner.new_branch(id, new).await.map_err(refusal)?;
         let parents = [layers::Manifest::clone(&owner.storage.manifest())];
         let shards = owner.first_shards(&branch, &parents).await.map_err(refusal)?;
         Ok((branch, shards))
     })?
+}
+
+async fn report_progress(process: Arc<Process>, progressed: impl Fn(u64)) {
+    let mut told = (0, 0);
+    loop {
+        driver::sleep(PROGRESS_INTERVAL).await;
+        let now = (process.metrics.ingested_bytes.get(), process.metrics.layer_loads.get());
+        if now != told {
+            progressed(now.0 - told.0);
+        }
+        told = now;
+    }
 }
 
 /// Starts the tasks that store what is ingested. Layers are not frozen by age: a copied database in the last layer would be written

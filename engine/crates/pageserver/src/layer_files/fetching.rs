@@ -174,6 +174,7 @@ impl LayerFiles {
                 entry.used = self.tick();
                 drop(entries);
                 self.count_local(bytes as i64);
+                self.metrics.layer_loads.inc();
                 Ok(())
             }
             Err(error) => {
