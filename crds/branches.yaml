@@ -986,17 +986,26 @@ spec:
                 format: int64
               phase:
                 type: string
-              declaredShards:
-                description: '`spec.pageServers.shards` as the operator last saw it.'
+              progressMs:
+                description: When an import, a restore or a page server that loads its data was last seen to advance, as Unix time in
+                  milliseconds.
                 type: integer
                 format: int64
+              declaredShards:
+                description: '`spec.pageServers.shards` as the operator last saw it; 0 if it is left out, and `splitsBySize` is set.'
+                type: integer
+                format: int64
+              splitsBySize:
+                description: Without `shards` and `autoscale`, large shards are split. Unset if an earlier release has created the lakebase.
+                type: boolean
               ignoresDeclaredShards:
                 description: An older operator ran another number of shards than declared. They stay until `spec.pageServers.shards`
                   changes.
                 type: boolean
               splits:
                 items:
-                  description: The range and the load of a shard just before `autoscale` halved it, to tell later whether that has helped.
+                  description: The range and the load of a shard just before the operator halved it, to tell later whether that has
+                    helped.
                   properties:
                     begin:
                       type: integer
@@ -1010,11 +1019,15 @@ spec:
                     layerBytes:
                       type: integer
                       format: int64
+                    indexBytes:
+                      type: integer
+                      format: int64
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               shardsNote:
-                description: Why `autoscale` does or does not change the shards, or why `pageServers.shards` is ignored.
+                description: Why the operator does or does not change the shards by their load or size, or why `pageServers.shards`
+                  is ignored.
                 type: string
               computeSize:
                 description: Only with `spec.compute.autoscale`, while the lakebase is awake.
@@ -1461,6 +1474,9 @@ spec:
                     description: How long the next backup is to stay, since a person has asked for it.
                     type: integer
                     format: int64
+                  isFullRequested:
+                    description: The next verification is to check everything, since a person has asked for it.
+                    type: boolean
                   last:
                     description: The last backup that succeeded.
                     properties:
@@ -1517,7 +1533,7 @@ spec:
                         type: integer
                         format: int64
                       parts:
-                        description: The tables are divided into this many parts, of which the verification checked `part`.
+                        description: An earlier release divided the tables into this many parts, of which the verification checked `part`.
                         type: integer
                         format: int64
                       relations:
@@ -1526,6 +1542,20 @@ spec:
                       layers:
                         type: integer
                         format: int64
+                      layerBytes:
+                        description: The size of the layers that were read.
+                        type: integer
+                        format: int64
+                      tableBytes:
+                        description: What the checks of tables and indexes have read, without catalogs.
+                        type: integer
+                        format: int64
+                      scope:
+                        description: What was checked, if `proveBudget` has left something to later verifications; otherwise empty.
+                        type: string
+                      resume:
+                        description: Where the next verification goes on.
+                        type: string
                       warning:
                         description: What could be checked only in part.
                         type: string
@@ -1556,12 +1586,9 @@ spec:
                             description: 'For a backup: how long it stays, whatever `keep` says.'
                             type: integer
                             format: int64
-                          part:
-                            type: integer
-                            format: int64
-                          parts:
-                            type: integer
-                            format: int64
+                          isFull:
+                            description: 'For a verification: it has no budget.'
+                            type: boolean
                           progress:
                             type: string
                           progressMs:
@@ -1637,12 +1664,9 @@ spec:
                             description: 'For a backup: how long it stays, whatever `keep` says.'
                             type: integer
                             format: int64
-                          part:
-                            type: integer
-                            format: int64
-                          parts:
-                            type: integer
-                            format: int64
+                          isFull:
+                            description: 'For a verification: it has no budget.'
+                            type: boolean
                           progress:
                             type: string
                           progressMs:
@@ -1837,6 +1861,9 @@ spec:
                     type: integer
                     format: int64
                   verificationProblem:
+                    type: string
+                  verificationResume:
+                    description: Where the next verification goes on.
                     type: string
                   isVerificationDue:
                     type: boolean

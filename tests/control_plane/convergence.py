@@ -33,7 +33,7 @@ class Convergence:
             or (request is not None and request.id != status.last_request)
         ):
             yield "a restore, a removal or a request is open"
-        yield from self._not_serving(self.host, listed.main, spec.page_servers.shards, spec.safekeepers.count, now)
+        yield from self._not_serving(self.host, listed.main, spec.page_servers.shards or 1, spec.safekeepers.count, now)
         yield from self._other_computes(self.host, spec.compute.replicas, spec.compute.spares)
         if spec.backup is not None:
             yield from self._not_backed_up()

@@ -88,6 +88,7 @@ class Stream:
                 name, self.outline = OUTLINE_JOB, self.outline if problem else step.outline
             case StandbyVerificationJob():
                 name, problem = "proof", "an object is damaged" if self.is_damaged else problem
+                message = f'"resume":"{step.resume}1"\n{message}'
         return ObservedJob(name, step.key, JobState.FAILED if problem else JobState.SUCCEEDED, problem or message)
 
     def _may_seal(self, step: SealJob) -> bool:

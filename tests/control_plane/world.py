@@ -529,7 +529,7 @@ class World:
             yield from self._convergence.outages(self.host, self.now)
             if self.shard_maps.steps:
                 yield from self._convergence.unfinished_shards(
-                    self.storage.list.main, self.cluster.spec.page_servers.shards
+                    self.storage.list.main, self.cluster.spec.page_servers.shards or 1
                 )
 
         self._run_until_quiet(obstacles, rounds_max, skips_time=False)

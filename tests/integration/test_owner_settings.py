@@ -45,7 +45,7 @@ def test_commands_and_jobs_work_in_a_database_with_the_worst_settings(tmp_path: 
             lakebase.command("recover", "--table", "größen", "--before", mistake)
             assert value(owner, ROWS.format(f"recovered_{mistake}.größen")) == rows
             lakebase.command("orphans")
-            assert "verified" in lakebase.command("backup", "--prove").stdout
+            assert "verified" in lakebase.command("backup", "--full").stdout
 
             primary = lakebase.status().primary
             assert "needs_vacuum" in lakebase.admin(primary).get("/v1/activity")

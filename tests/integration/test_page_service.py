@@ -1,9 +1,11 @@
 """Page servers over object storage have all pages: computes and page servers may lose their disks."""
 
+import asyncio
 import re
 
 import pytest
 
+from lakebase_operator.platform.progress_poll import layer_loads
 from lakebase_testing.clients import Inserters, Pgbench, create_table, stored_ids, tpcb_sums
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.page_service import ObjectStorage, PageServiceSettings
@@ -89,6 +91,10 @@ def test_a_page_server_starts_again(storage: ObjectStorage) -> None:
         writer.process.kill()
         successor = cluster.start_writer()
 
+        restarted = cluster.page_servers[1]
+        assert asyncio.run(layer_loads(f"127.0.0.1:{restarted.ports['metrics']}")), "the operator sees its progress"
+        needed, room = (int(str(restarted.status()[f"index_bytes_{name}"])) for name in ("needed", "max"))
+        assert 0 < needed < room
         assert count(successor, "select count(*) from t") == 3000
         assert count(successor, "select count(*) from t where note = 'second'") == 1000
         amcheck(successor.port, ["postgres"])

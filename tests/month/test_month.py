@@ -38,7 +38,7 @@ class Month:
         self.lakebase, self.clock = lakebase, clock
         self.ledger: set[tuple[int, int]] = set()
         """Day and id of each row that was committed, and not taken back by a restore."""
-        self.verified_parts: set[int] = set()
+        self.verified_numbers: set[int] = set()
         self.branches: dict[str, tuple[LocalBranch, Seen]] = {}
         with self.connect() as connection:
             create_table(connection)
@@ -91,7 +91,8 @@ class Month:
         jobs = (status.backup.backups, status.backup.proofs)
         assert [job.problem for job in jobs] == ["", ""]
         if status.backup.last_proven is not None:
-            self.verified_parts.add(status.backup.last_proven.part)
+            assert status.backup.last_proven.scope == "", "a small lakebase is checked whole"
+            self.verified_numbers.add(status.backup.last_proven.number)
         is_idle = all(not job.running and not job.is_requested and job.next_ms > self.clock.now_ms() for job in jobs)
         return is_idle and status.holds("BackedUp") and status.holds("BackupProven")
 
@@ -185,7 +186,7 @@ def test_a_month_loses_no_row_and_leaves_no_garbage(tmp_path: Path) -> None:
             status = lakebase.wait_ready()
             lakebase.administer(status.primary, "pg_amcheck", "--install-missing", "--heapallindexed", "app")
             lakebase.command("backup")
-        assert month.verified_parts == {1, 2, 3, 4}
+        assert len(month.verified_numbers) >= 4
         assert_no_garbage(lakebase, clock, backups)
         for name in ("operator", *(grant.name for grant in status.safekeepers)):
             issued, _ = lifetime((lakebase.directory.certificates / f"{name}.pem").read_text())

@@ -197,12 +197,14 @@ def test_a_page_server_reports_its_part_in_a_change_and_the_stored_map(tmp_path:
     stored = {"format": 1, "version": 1, "next_shard": 2, "serving": [parent], "joining": [heir], "leaving": ()}
     body = OLDEST_PAGE_SERVER | {"standing": "joining", "shard_map": stored}
     body |= {"is_ready": True, "readers": 2, "busy_permille": 300, "layer_bytes": 7}
+    body |= {"cold_bytes": 4, "index_bytes_needed": 5, "index_bytes_max": 6}
 
     said = answered(tmp_path, PageServer, json.dumps(body).encode(), lambda client: client.status())
 
     assert said.shard_map == StoredShardMap(1, 2, (ShardRange(0, 0, 8),), (ShardRange(1, 0, 8),))
     assert (said.standing, said.is_ready, said.readers) == (Standing.JOINING, True, 2)
     assert (said.busy_permille, said.layer_bytes) == (300, 7)
+    assert (said.cold_bytes, said.index_bytes, said.index_bytes_max) == (4, 5, 6)
 
 
 @pytest.mark.parametrize(

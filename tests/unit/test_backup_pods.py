@@ -228,7 +228,7 @@ def test_backup_and_verification_start_once_and_are_removed_separately() -> None
             jobs = Jobs(ObjectWriter(api, Objects(api, (), lambda found, is_gone: None), OWNER), DEFAULTS)
             for key in ("first", "late"):
                 await jobs.run(CLUSTER, BackupJob(backup, "c", key))
-                await jobs.run(CLUSTER, ProofJob(backup, "c", key, (1, 4)))
+                await jobs.run(CLUSTER, ProofJob(backup, "c", key))
             seen = {name: job.key for name, job in jobs.seen().items()}
             await jobs.remove("backup")
             await api.close()
@@ -315,6 +315,7 @@ def test_standbys_verification_gets_the_majors_that_its_image_has(tmp_path: Path
         program.touch(0o755)
         program.write_text('#!/bin/sh\necho "$@"\n')
     (tmp_path / "sql-report").write_text("logins")
+    (tmp_path / "report").write_text('{"layers":3,"resume":"7-a-0-c","scope":""}')
     line = [
         re.sub("/usr/lib/postgresql|/tmp|/dev(?=/termination)", ".", str(it))
         for it in (*found["command"], *found["args"])
@@ -323,7 +324,7 @@ def test_standbys_verification_gets_the_majors_that_its_image_has(tmp_path: Path
     said = subprocess.check_output(line, cwd=tmp_path, env={"PATH": f"{tmp_path}:{os.defpath}"}, text=True)
 
     assert [word for word in said.split() if word.startswith("--postgres-bin")] == ["--postgres-bin=./17/bin"]
-    assert (tmp_path / "termination-log").read_text() == "logins"
+    assert (tmp_path / "termination-log").read_text() == '"resume":"7-a-0-c"\nlogins'
 
 
 def test_failed_init_container_is_not_taken_for_a_lost_node() -> None:

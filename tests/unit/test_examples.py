@@ -107,7 +107,7 @@ def test_fenced_example_fences_the_first_example_and_changes_nothing_else() -> N
 
 def test_autoscale_example_begins_with_its_minimum() -> None:
     """The default of `shards` is below it."""
-    assert read("autoscale.yaml").spec.page_servers.shards == 1
+    assert read("autoscale.yaml").spec.page_servers.shards is None
     assert [name for name in pods("autoscale.yaml") if "-ps-" in name] == ["elastic-ps-0", "elastic-ps-1"]
 
 

@@ -76,7 +76,7 @@ def test_a_local_job_that_hangs_is_ended(
 
     async def whole() -> None:
         assert cluster.spec.backup is not None
-        running.start(cluster, ProofJob(cluster.spec.backup, "c", "key", (1, 1)))
+        running.start(cluster, ProofJob(cluster.spec.backup, "c", "key"))
         await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()}, timeout=60)
 
     asyncio.run(whole())

@@ -219,6 +219,13 @@ spec:
                     - never
                     type: string
                     default: weekly
+                  proveBudget:
+                    pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                      rule: type(self) != int || self >= 1000000
+                    description: As in `backup`.
                   verify:
                     description: A check of your own, as part of each verification.
                     properties:
@@ -1069,13 +1076,12 @@ spec:
                 description: The page servers, which build pages from the WAL and keep them in object storage.
                 properties:
                   shards:
-                    description: Number of shards, each with one page server. It can change without downtime. With `autoscale`, it is
-                      only the initial number.
                     maximum: 256
                     minimum: 1
                     type: integer
+                    description: 'Number of shards, each with one page server. It can change without downtime. With `autoscale`, it
+                      is only the initial number. Unset: a shard is split when it grows large, up to 64 shards.'
                     format: int64
-                    default: 1
                   autoscale:
                     description: Add page servers when they are busy or behind for minutes, and merge them after a day of being idle.
                     properties:
@@ -1342,6 +1348,14 @@ spec:
                     - never
                     type: string
                     default: weekly
+                  proveBudget:
+                    pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                      rule: type(self) != int || self >= 1000000
+                    description: 'Besides new layers, a verification reads at most this much each of earlier layers, of layers of older
+                      backups, and of tables. The next one goes on from there. Unset: 64Gi.'
                   verify:
                     description: A check of your own, as part of each verification.
                     properties:
@@ -2556,17 +2570,26 @@ spec:
                 format: int64
               phase:
                 type: string
-              declaredShards:
-                description: '`spec.pageServers.shards` as the operator last saw it.'
+              progressMs:
+                description: When an import, a restore or a page server that loads its data was last seen to advance, as Unix time in
+                  milliseconds.
                 type: integer
                 format: int64
+              declaredShards:
+                description: '`spec.pageServers.shards` as the operator last saw it; 0 if it is left out, and `splitsBySize` is set.'
+                type: integer
+                format: int64
+              splitsBySize:
+                description: Without `shards` and `autoscale`, large shards are split. Unset if an earlier release has created the lakebase.
+                type: boolean
               ignoresDeclaredShards:
                 description: An older operator ran another number of shards than declared. They stay until `spec.pageServers.shards`
                   changes.
                 type: boolean
               splits:
                 items:
-                  description: The range and the load of a shard just before `autoscale` halved it, to tell later whether that has helped.
+                  description: The range and the load of a shard just before the operator halved it, to tell later whether that has
+                    helped.
                   properties:
                     begin:
                       type: integer
@@ -2580,11 +2603,15 @@ spec:
                     layerBytes:
                       type: integer
                       format: int64
+                    indexBytes:
+                      type: integer
+                      format: int64
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               shardsNote:
-                description: Why `autoscale` does or does not change the shards, or why `pageServers.shards` is ignored.
+                description: Why the operator does or does not change the shards by their load or size, or why `pageServers.shards`
+                  is ignored.
                 type: string
               computeSize:
                 description: Only with `spec.compute.autoscale`, while the lakebase is awake.
@@ -3031,6 +3058,9 @@ spec:
                     description: How long the next backup is to stay, since a person has asked for it.
                     type: integer
                     format: int64
+                  isFullRequested:
+                    description: The next verification is to check everything, since a person has asked for it.
+                    type: boolean
                   last:
                     description: The last backup that succeeded.
                     properties:
@@ -3087,7 +3117,7 @@ spec:
                         type: integer
                         format: int64
                       parts:
-                        description: The tables are divided into this many parts, of which the verification checked `part`.
+                        description: An earlier release divided the tables into this many parts, of which the verification checked `part`.
                         type: integer
                         format: int64
                       relations:
@@ -3096,6 +3126,20 @@ spec:
                       layers:
                         type: integer
                         format: int64
+                      layerBytes:
+                        description: The size of the layers that were read.
+                        type: integer
+                        format: int64
+                      tableBytes:
+                        description: What the checks of tables and indexes have read, without catalogs.
+                        type: integer
+                        format: int64
+                      scope:
+                        description: What was checked, if `proveBudget` has left something to later verifications; otherwise empty.
+                        type: string
+                      resume:
+                        description: Where the next verification goes on.
+                        type: string
                       warning:
                         description: What could be checked only in part.
                         type: string
@@ -3126,12 +3170,9 @@ spec:
                             description: 'For a backup: how long it stays, whatever `keep` says.'
                             type: integer
                             format: int64
-                          part:
-                            type: integer
-                            format: int64
-                          parts:
-                            type: integer
-                            format: int64
+                          isFull:
+                            description: 'For a verification: it has no budget.'
+                            type: boolean
                           progress:
                             type: string
                           progressMs:
@@ -3207,12 +3248,9 @@ spec:
                             description: 'For a backup: how long it stays, whatever `keep` says.'
                             type: integer
                             format: int64
-                          part:
-                            type: integer
-                            format: int64
-                          parts:
-                            type: integer
-                            format: int64
+                          isFull:
+                            description: 'For a verification: it has no budget.'
+                            type: boolean
                           progress:
                             type: string
                           progressMs:
@@ -3407,6 +3445,9 @@ spec:
                     type: integer
                     format: int64
                   verificationProblem:
+                    type: string
+                  verificationResume:
+                    description: Where the next verification goes on.
                     type: string
                   isVerificationDue:
                     type: boolean

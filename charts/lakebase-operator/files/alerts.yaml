@@ -67,6 +67,13 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }} works, and something needs a person: its status says what"
           runbook_url: docs/operations/monitoring.md#lakebasedegraded
+      - alert: LakebaseShardTooLarge
+        expr: max by (namespace, cluster) (lakebase_operator_condition{type="ShardsFit"}) == 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a shard outgrows the memory of its page server"
+          runbook_url: docs/operations/monitoring.md#lakebaseshardtoolarge
       - alert: LakebaseNotFaultTolerant
         expr: max by (namespace, cluster) (lakebase_operator_condition{type="FaultTolerant"}) == 0
         for: 30m

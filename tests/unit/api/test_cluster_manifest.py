@@ -54,7 +54,8 @@ def test_the_example_says_how_much_it_asks_for() -> None:
     """At a cloud, these disks cost money, also for a first try."""
     spec = read_cluster(EXAMPLE).spec
     volumes = (
-        spec.safekeepers.count * spec.safekeepers.storage.size + spec.page_servers.shards * spec.page_servers.cache.size
+        spec.safekeepers.count * spec.safekeepers.storage.size
+        + spec.page_servers.first_shards * spec.page_servers.cache.size
     )
 
     assert f"{volumes >> 30} GiB of volumes" in EXAMPLE
@@ -469,4 +470,4 @@ def test_defaults_are_a_whole_cluster() -> None:
     """A user has to set only one field."""
     spec = ClusterSpec.model_validate({"objectStorage": {"url": "s3://bucket"}})
 
-    assert (spec.safekeepers.count, spec.compute.replicas, spec.page_servers.shards) == (3, 2, 1)
+    assert (spec.safekeepers.count, spec.compute.replicas, spec.page_servers.shards) == (3, 2, None)

@@ -46,7 +46,7 @@ def test_default_has_a_replica_three_safekeepers_and_a_page_server(tmp_path: Pat
     """The manual promises these numbers, and shows the manifest."""
     spec = read_wish(Directory(tmp_path), None).manifest.spec
 
-    assert (spec.compute.replicas, spec.safekeepers.count, spec.page_servers.shards) == (1, 3, 1)
+    assert (spec.compute.replicas, spec.safekeepers.count, spec.page_servers.shards) == (1, 3, None)
     assert DEFAULT in (TOP / "docs/guides/local.md").read_text()
 
 

@@ -234,26 +234,43 @@ def test_job_that_is_refused_or_does_not_begin_fails_with_the_reason() -> None:
     assert not scene.jobs
 
 
+def resumed(scene: Scene) -> list[str | None]:
+    """Where each verification was told to go on; None for one without a budget."""
+    return [step.resume for step in scene.steps if isinstance(step, ProofJob)]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("prove", "days"), [("daily", 1), ("weekly", 7), ("monthly", 28)])
-def test_every_table_is_checked_within_28_days(prove: str, days: int) -> None:
-    """Then the turns begin again."""
-    scene, parts = verified(prove=prove), 28 // days
-    for _ in range(parts):
-        scene.run(days * DAY_MS).succeed("proof")
+def test_each_verification_goes_on_where_the_last_has_stopped(prove: str, days: int) -> None:
+    """The status says what the budget has let it check."""
+    scene = verified(prove=prove)
+    for number in (1, 2):
+        scene.run(days * DAY_MS).succeed("proof", resume=f"{number}-a-b-c", scope="3 new layers")
 
-    checked = [step.part for step in scene.steps if isinstance(step, ProofJob)]
-    assert checked == [(part, parts) for part in (*range(1, parts + 1), 1)]
+    assert resumed(scene) == ["", "", "1-a-b-c"]
+    assert scene.state.last_proven is not None
+    assert scene.state.last_proven.scope == "3 new layers"
+
+
+def test_full_verification_has_no_budget_until_it_has_succeeded() -> None:
+    """A verification within the budget might miss the damage that the full one has found, and clear its alarm."""
+    scene = verified()
+    scene.request(Request("full", RequestKind.VERIFY, "full", asked_ms=scene.observed.now_ms))
+    scene.run().end("proof", JobState.FAILED, "checksum mismatch").run(VERIFICATION_RETRY_MS).succeed("backup")
+    scene.succeed("proof", resume="7-0-0-0").run(7 * DAY_MS)
+
+    assert resumed(scene) == ["", None, None, "7-0-0-0"]
 
 
 def test_failed_verification_is_repeated_for_the_same_tables_after_a_backup() -> None:
     """That backup replaces the copies that the verification found damaged."""
-    scene = Scene().run().succeed("backup").end("proof", JobState.FAILED, "checksum mismatch")
+    scene = Scene().run().succeed("backup").succeed("proof", resume="7-a-b-c").run(7 * DAY_MS)
+    scene.succeed("backup").end("proof", JobState.FAILED, "checksum mismatch")
     assert (list(scene.run(VERIFICATION_RETRY_MS).jobs), scene.reasons[1]) == (["backup"], "ProofFailed")
 
     scene.succeed("backup").succeed("proof")
 
-    assert [step.part for step in scene.steps if isinstance(step, ProofJob)] == [(1, 4), (1, 4)]
+    assert resumed(scene) == ["", "7-a-b-c", "7-a-b-c"]
     assert scene.reasons[1] == "ProofIsRecent"
 
 

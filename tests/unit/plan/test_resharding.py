@@ -26,7 +26,7 @@ from lakebase_operator.plan.model import HASHES, Applied, Observed, Outcome, Pla
 from lakebase_operator.plan.operations.reshard import phases as resharding
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, MapStep
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.plan.reports import LastReport, PageServerProgress
 
 FORWARD = [phase for phase in ReshardPhase if phase is not ReshardPhase.GIVE_UP]
 MIB = 1 << 20
@@ -273,7 +273,7 @@ def test_a_long_fill_survives_a_late_answer() -> None:
 def test_an_unrelated_edit_during_an_upgrade_changes_no_shards(accepted: int, changes: bool) -> None:
     """The older operator ran one shard, whatever its last manifest said. Only an edit of that number is a wish."""
     world = ready()
-    older = {"declared_shards": 0, "accepted_spec": {"pageServers": {"shards": accepted}}}
+    older = {"declared_shards": 0, "splits_by_size": False, "accepted_spec": {"pageServers": {"shards": accepted}}}
     restore(world, status_of(world).model_copy(update=older))
     observed = look(world)
 
@@ -302,6 +302,8 @@ def test_heirs_that_answer_get_longer_to_fetch_their_layers() -> None:
 
     assert phase_of(plan(world.cluster, later(cold, resharding.START_MS_MAX)).status) is ReshardPhase.FILL
     assert phase_of(plan(world.cluster, later(cold, resharding.FILL_MS_MAX)).status) is ReshardPhase.GIVE_UP
+    fetching = replace(cold, progress={"demo-ps-1": PageServerProgress(0, is_advancing=True)})
+    assert phase_of(plan(world.cluster, later(fetching, 9 * resharding.FILL_MS_MAX)).status) is ReshardPhase.FILL
 
 
 @pytest.mark.parametrize("name", ["demo-ps-0", "demo-ps-2"])
@@ -377,7 +379,7 @@ def test_a_safekeeper_that_was_away_forgets_the_retired_shard_later() -> None:
 def test_a_number_that_an_older_operator_ignored_stays_ignored_until_it_changes() -> None:
     """A lakebase that was deleted and applied again with another number kept its shards. An upgrade must not split it."""
     world = ready()
-    restore(world, status_of(world).model_copy(update={"declared_shards": 0}))
+    restore(world, status_of(world).model_copy(update={"declared_shards": 0, "splits_by_size": False}))
     assert plan(world.cluster, look(world)).steps == (), "with the right number, an upgrade does not even write"
     world.declare_shards(4)
 

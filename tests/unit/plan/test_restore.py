@@ -7,7 +7,7 @@ import pytest
 
 from control_plane.acceptor import Refused
 from control_plane.page_service import ShardMaps
-from control_plane.scenes import serving, until
+from control_plane.scenes import look, serving, until
 from control_plane.world import HOUR_MS, World
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.point_in_time import format_time
@@ -23,7 +23,7 @@ from lakebase_operator.plan.operations.restore import phases as restoring
 from lakebase_operator.plan.operations.restore import saved_restores as restore_records
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.plan.reports import LastReport, PageServerProgress
 from lakebase_operator.resources.site import Role
 
 
@@ -309,6 +309,10 @@ def test_a_successor_that_never_starts_is_given_up() -> None:
     state = reach(world, RestorePhase.START).restore
     assert state is not None
     world.members.broken.add(state.branch)
+    observed = look(world)
+    late = replace(observed, now_ms=observed.now_ms + 3_600_000)
+    loading = replace(late, progress={"demo-ps-1": PageServerProgress(0, is_advancing=True)})
+    assert [plan(world.cluster, it).status.restore is None for it in (late, loading)] == [True, False]
     world.converge()
     after = world.host.status
     assert after.restores[0].problem.startswith("the new state was not ready after 10 minutes: ")

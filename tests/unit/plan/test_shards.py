@@ -9,7 +9,13 @@ import pytest
 from control_plane.scenes import acts, cluster, look, ready, silent, status_of, with_compute, with_status
 from lakebase_operator.plan.model import EnsureMember, Observed, ObservedMember, PushShardMap
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.plan.reports import CallProblem, LastReport, PageServerReport, SafekeeperReport
+from lakebase_operator.plan.reports import (
+    CallProblem,
+    LastReport,
+    PageServerProgress,
+    PageServerReport,
+    SafekeeperReport,
+)
 
 OBSERVED = look(ready())
 
@@ -121,6 +127,13 @@ def test_a_page_server_that_attaches_its_shard_is_not_replaced() -> None:
     late = with_page_server(OBSERVED, running_ms=900_000)
     decided = plan(cluster(), replace(late, safekeepers=safekeepers, page_servers={"demo-ps-0": refused}))
     assert [shard.generation for shard in decided.status.shards] == [2]
+
+    # One that says what it loads may take hours, but not stand still for that long.
+    late = replace(with_page_server(OBSERVED, running_ms=9_000_000), safekeepers=safekeepers)
+    for still_ms, generation in ((899_999, 1), (900_000, 2)):
+        progress = {"demo-ps-0": PageServerProgress(still_ms, is_advancing=True)}
+        decided = plan(cluster(), replace(late, page_servers={"demo-ps-0": refused}, progress=progress))
+        assert [shard.generation for shard in decided.status.shards] == [generation]
 
 
 @pytest.mark.parametrize(

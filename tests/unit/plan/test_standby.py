@@ -120,7 +120,7 @@ def test_failed_look_names_the_field_and_no_command(message: str, problem: str) 
 
 
 def test_failed_verification_is_reported_and_repeated() -> None:
-    """It reads the whole backup, so it is not repeated at once."""
+    """It costs much, so it is not repeated at once."""
     world = World(demo(standby=STANDBY))
     world.members.stream.is_damaged = True
     assert sum(isinstance(step, StandbyVerificationJob) for step in world.rounds(30)) == 1
@@ -144,7 +144,7 @@ def test_logins_that_differ_are_named_until_they_are_corrected() -> None:
         world.now += LOOK_MS
         steps += world.rounds(15)
 
-    assert sum(isinstance(step, StandbyVerificationJob) for step in steps) == 1
+    assert [step.resume for step in steps if isinstance(step, StandbyVerificationJob)] == ["1"]
     found = world.status.reason("LoginsDiffer")
     assert found is not None
     assert all(word in found.message for word in ("postgres", "clerk", "certificateAuthority"))

@@ -118,7 +118,9 @@ def jobs_of(cluster: LakebaseCluster, defaults: Defaults = DEFAULTS) -> dict[str
     removal = cast("dict[str, Object]", removal_job(OWNER, read_remains(remains.text()), defaults, {})["spec"])
     return {
         "import": import_pod(cluster, OWNER, IDENTITY, 1, "first", defaults),
-        "export": export_pod(cluster, OWNER, IDENTITY, range(cluster.spec.page_servers.shards), defaults, "copy", ""),
+        "export": export_pod(
+            cluster, OWNER, IDENTITY, range(cluster.spec.page_servers.first_shards), defaults, "copy", ""
+        ),
         "removal": removal["template"],
     }
 

@@ -7,10 +7,13 @@ from pydantic import AfterValidator, ConfigDict, Field, model_validator
 
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.object_storage import ObjectStorage, Url
-from lakebase_operator.api.quantities import SELF_MS, DurationMs, parse_duration, within
+from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, parse_duration, within
 from lakebase_operator.api.schedule import SCHEDULE_PATTERN, check_schedule
 
 DAY_MS = 86_400_000
+PROVE_BUDGET_BYTES = 64 << 30
+FULL = "full"
+"""The target of a request for a verification without a budget."""
 _HOUR_MS = 3_600_000
 _KEEP_DAYS_MAX = 36_500
 _RENEW_MS_MAX = 3650 * DAY_MS
@@ -88,6 +91,10 @@ class Backup(Model):
     """Commits wait while the stream is further behind, so a standby loses no more, and is never a second writer. 5s to 2min."""
     keep: Keep = Keep(last=24, daily=7, weekly=4, monthly=12)
     prove: VerificationInterval = VerificationInterval.WEEKLY
+    prove_budget: SizeBytes | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Besides new layers, a verification reads at most this much each of earlier layers, of layers of older backups, and of
+    tables. The next one goes on from there. Unset: 64Gi.
+    """
     verify: Verify | None = None
     renew_after: Annotated[DurationMs, within(_WHOLE_DAYS, DAY_MS, _RENEW_MS_MAX, DAY_MS)] | None = Field(
         default=None,

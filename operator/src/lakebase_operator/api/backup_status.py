@@ -37,9 +37,17 @@ class LastVerification(OperatorModel):
     newest_commit: str = ""
     part: int = 1
     parts: int = 1
-    """The tables are divided into this many parts, of which the verification checked `part`."""
+    """An earlier release divided the tables into this many parts, of which the verification checked `part`."""
     relations: int = 0
     layers: int = 0
+    layer_bytes: int = 0
+    """The size of the layers that were read."""
+    table_bytes: int = 0
+    """What the checks of tables and indexes have read, without catalogs."""
+    scope: str = ""
+    """What was checked, if `proveBudget` has left something to later verifications; otherwise empty."""
+    resume: str = ""
+    """Where the next verification goes on."""
     warning: str = ""
     """What could be checked only in part."""
 
@@ -57,8 +65,8 @@ class Run(OperatorModel):
     """For a backup: the page servers that are yet to bring that position to object storage."""
     keep_hours: int = 0
     """For a backup: how long it stays, whatever `keep` says."""
-    part: int = 1
-    parts: int = 1
+    is_full: bool = False
+    """For a verification: it has no budget."""
     progress: str = ""
     progress_ms: int = 0
     """When `progress` was last changed."""
@@ -111,6 +119,8 @@ class BackupStatus(OperatorModel):
     """That backup was not found. Only the first such failure in a row makes a backup due."""
     keep_hours: int = 0
     """How long the next backup is to stay, since a person has asked for it."""
+    is_full_requested: bool = False
+    """The next verification is to check everything, since a person has asked for it."""
     last: LastBackup | None = None
     last_proven: LastVerification | None = None
     backups: Runs = Runs()

@@ -25,6 +25,7 @@ from lakebase_operator.api.object_storage import (
 )
 from lakebase_operator.api.point_in_time import MOMENT_PATTERN, check_moment
 from lakebase_operator.api.postgres import TEXTS_MAX
+from lakebase_operator.api.quantities import SizeBytes
 
 UUID_PATTERN = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 RESTORE_FIXED = {"from": "''", "of": "''", "at": "''", "number": "0", "database": "''", "owner": "''"}
@@ -196,6 +197,8 @@ class Standby(Model):
     of: str = Field(default="", pattern=f"^({UUID_PATTERN})?$", max_length=36)
     """That lakebase's UUID. Needed only if `from` has the backups of several."""
     prove: VerificationInterval = VerificationInterval.WEEKLY
+    prove_budget: SizeBytes | None = Field(default=None, exclude_if=lambda value: value is None)
+    """As in `backup`."""
     verify: Verify | None = None
 
     @property

@@ -42,6 +42,8 @@ SHARDS_MAX = 256
 """Most page servers of one lakebase. The engine accepts 4,096, but more than this limit have not been tested."""
 _REPLACE_AFTER_ADVICE = "each restart of a node would cost a copy of the log: write at least 1min"
 _DETECTION_ADVICE = "below 500ms every hiccup is a failover, above 10min it is none: write a value between them"
+SHARDS_BY_SIZE_MAX = 64
+"""Without `shards` and `autoscale` no more page servers are added, and the status warns instead."""
 PERIOD_MS_MAX = 3650 * 86_400_000
 """The longest history, and the longest life of a kept state or a branch."""
 
@@ -159,9 +161,11 @@ class Autoscale(Model):
 class PageServers(Model):
     """The page servers, which build pages from the WAL and keep them in object storage."""
 
-    shards: Annotated[int, Field(ge=1, le=SHARDS_MAX)] = 1
+    shards: Annotated[int, Field(ge=1, le=SHARDS_MAX, strict=True)] | None = Field(
+        default=None, exclude_if=lambda value: value is None
+    )
     """Number of shards, each with one page server. It can change without downtime. With `autoscale`, it is only the initial
-    number.
+    number. Unset: a shard is split when it grows large, up to 64 shards.
     """
     autoscale: Autoscale | None = None
     """Add page servers when they are busy or behind for minutes, and merge them after a day of being idle."""
@@ -171,8 +175,16 @@ class PageServers(Model):
 
     @property
     def first_shards(self) -> int:
-        """The number of shards that a new lakebase gets."""
-        return self.shards if self.autoscale is None else self.autoscale.limited(self.shards)
+        """The number of shards that a new lakebase gets at least."""
+        least = self.shards or 1
+        return least if self.autoscale is None else self.autoscale.limited(least)
+
+    @property
+    def first_shards_max(self) -> int:
+        """The number of shards that a large import or restore may get."""
+        if self.shards is not None:
+            return self.first_shards
+        return SHARDS_BY_SIZE_MAX if self.autoscale is None else self.autoscale.max
 
 
 _Period = Annotated[DurationMs, within("write 1s to 3650d", 1000, PERIOD_MS_MAX)]

@@ -181,12 +181,13 @@ class ReshardRecord(OperatorModel):
 
 
 class Split(OperatorModel):
-    """The range and the load of a shard just before `autoscale` halved it, to tell later whether that has helped."""
+    """The range and the load of a shard just before the operator halved it, to tell later whether that has helped."""
 
     begin: int
     end: int
     busy_permille: int
     layer_bytes: int
+    index_bytes: int = 0
 
     @property
     def halves(self) -> tuple[tuple[int, int], tuple[int, int]]:
@@ -550,13 +551,17 @@ class ClusterStatus(Grants):
     refused_generation: int = 0
     """The generation of a spec that the operator has refused (`ManifestRefused`), or 0."""
     phase: str = ""
+    progress_ms: int = Field(default=0, exclude_if=lambda value: not value)
+    """When an import, a restore or a page server that loads its data was last seen to advance, as Unix time in milliseconds."""
     declared_shards: int = 0
-    """`spec.pageServers.shards` as the operator last saw it."""
+    """`spec.pageServers.shards` as the operator last saw it; 0 if it is left out, and `splitsBySize` is set."""
+    splits_by_size: bool = Field(default=False, exclude_if=lambda value: not value)
+    """Without `shards` and `autoscale`, large shards are split. Unset if an earlier release has created the lakebase."""
     ignores_declared_shards: bool = False
     """An older operator ran another number of shards than declared. They stay until `spec.pageServers.shards` changes."""
     splits: tuple[Split, ...] = ()
     shards_note: str = ""
-    """Why `autoscale` does or does not change the shards, or why `pageServers.shards` is ignored."""
+    """Why the operator does or does not change the shards by their load or size, or why `pageServers.shards` is ignored."""
     compute_size: ComputeSize | None = Field(default=None, exclude_if=lambda value: value is None)
     """Only with `spec.compute.autoscale`, while the lakebase is awake."""
     last_request: str = ""

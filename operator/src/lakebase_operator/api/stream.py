@@ -224,6 +224,8 @@ class StandbyStatus(OperatorModel):
     verification_ms: int = 0
     """When the last verification ended."""
     verification_problem: str = ""
+    verification_resume: str = Field(default="", exclude_if=lambda value: not value)
+    """Where the next verification goes on."""
     is_verification_due: bool = False
     compared_ms: int = 0
     """`looked_ms` of the last look after which the logins were compared with the source's; 0 before the first verification."""

@@ -8,6 +8,7 @@ from typing import Any
 import click
 from click import Argument, Parameter
 
+from lakebase_operator.cli.deadline import WithoutProgress
 from lakebase_operator.cli.parsing import Program, Verb, option, value
 from lakebase_operator.naming import check_cluster_name
 
@@ -34,14 +35,21 @@ _BEFORE = option(
     "use the moment just before this transaction committed; get its ID from `history` or from a row's xmin",
     type=value("transaction"),
 )
+_LONGER = ", and longer while data is being loaded"
 # Pods may have to wait for a node, a volume and an image.
-_TIMEOUT = option("--timeout", "S", "seconds to wait for completion (default: 600)", type=value("seconds"), default=600)
+_TIMEOUT = option(
+    "--timeout",
+    "S",
+    f"seconds to wait for completion (default: 600{_LONGER})",
+    type=value("seconds"),
+    default=WithoutProgress(600),
+)
 _PAST_TIMEOUT = option(
     "--timeout",
     "S",
-    "seconds to wait for each temporary branch from which the earlier rows are read (default: 600)",
+    f"seconds to wait for each temporary branch from which the earlier rows are read (default: 600{_LONGER})",
     type=value("seconds"),
-    default=600,
+    default=WithoutProgress(600),
 )
 _COMPLETION = Verb(
     "completion",
@@ -167,9 +175,9 @@ def _local() -> list[click.Command]:
         option(
             "--timeout timeout_seconds",
             "S",
-            "seconds to wait until the lakebase is available (default: 300)",
+            f"seconds to wait until the lakebase is available (default: 300{_LONGER})",
             type=value("seconds"),
-            default=300,
+            default=WithoutProgress(300),
         ),
         option("--ui/--no-ui", "", "serve a status web page on localhost; stays on until `up --no-ui`", default=None),
         option(
@@ -284,6 +292,7 @@ def _data(on: _Platform) -> list[Verb]:
     verb = partial(on.verb, branches=False)
     backing_up = (
         option("--prove", "", "after making the backup, verify it by starting a PostgreSQL server from it"),
+        option("--full", "", "like --prove, but check all layers and tables, whatever spec.backup.proveBudget says"),
         option(
             "--keep",
             "DURATION",
@@ -694,13 +703,13 @@ def _operations(on: _Platform) -> list[Verb]:
             "verbs.reshard:reshard",
             "Change the number of page servers without downtime, and wait until it is done",
             Argument(["count"], type=value("shards")),
-            # New page servers fetch their layers before they take over: half an hour for 200 GB.
+            # New page servers have to catch up before they take over.
             option(
                 "--timeout",
                 "S",
-                "seconds to wait for completion (default: 3600)",
+                f"seconds to wait for completion (default: 3600{_LONGER})",
                 type=value("seconds_or_zero"),
-                default=3600,
+                default=WithoutProgress(3600),
             ),
         ),
         on.verb(

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.deadline import Deadline, WithoutProgress
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.terminal_line import LINE
@@ -15,7 +16,7 @@ LATE_SECONDS = 3.0
 """The operator may have read a request just before it was replaced. Its answer is awaited for this long."""
 _TURN_SECONDS = 10.0
 """How long a request waits for the operator to take up the one before it."""
-_WAKE_SECONDS = 120.0
+_WAKE_SECONDS = WithoutProgress(120)
 
 
 def submit(target: Target, person: Person, request: Request) -> None:
@@ -64,7 +65,7 @@ def wake_storage(target: Target, person: Person, *, prolongs: bool = True) -> Cl
 
     prolongs: page servers that are waiting to fall asleep begin that time anew, so that they outlast the command.
     """
-    deadline, request = person.seconds() + _WAKE_SECONDS, None
+    deadline, request = Deadline(_WAKE_SECONDS, person.seconds), None
     while True:
         status = target.read_status()
         storage = status.sleep.storage if status.sleep is not None else None
@@ -85,7 +86,7 @@ def wake_storage(target: Target, person: Person, *, prolongs: bool = True) -> Cl
             # `psql` and `export` go on with programs that write to the terminal themselves.
             LINE.erase()
             return status
-        if person.seconds() > deadline:
+        if deadline.has_passed(status.progress_ms):
             why = "; ".join(status.waiting) or "check that the operator is running"
             raise CommandFailed(
                 f"the page servers of {target.name} were stopped while it was asleep, and did not start in time: {why}"

@@ -45,6 +45,7 @@ from lakebase_operator.plan.reports import (
     ComputeReport,
     LastReport,
     ObservedMigrations,
+    PageServerProgress,
     PageServerReport,
     SafekeeperReport,
     ShardRange,
@@ -397,6 +398,8 @@ class Observed:
     """By compute, as often as `activity.py` asks for them."""
     loads: Mapping[str, ShardLoad] = field(default_factory=lambda: MappingProxyType({}))
     """By page server; empty without `spec.pageServers.autoscale`."""
+    progress: Mapping[str, PageServerProgress] = field(default_factory=lambda: MappingProxyType({}))
+    """By page server, for those that start or fetch layers."""
     compute_load: Load = field(default_factory=Load)
     """Empty without `spec.compute.autoscale`."""
     room: Mapping[Role, tuple[Location, ...]] | None = None

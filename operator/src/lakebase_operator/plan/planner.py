@@ -39,6 +39,7 @@ from lakebase_operator.plan.conditions import describe
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.postgres_check import POSTGRES_CHECK
+from lakebase_operator.plan.core.progress import note_progress
 from lakebase_operator.plan.core.quorum import Log, observe_log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.storage_costs import note_history
@@ -110,6 +111,7 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
         keep_waiting(draft)
         return check(draft.observed, draft.finish())
     note_declared_shards(draft)
+    note_progress(draft)
     if draft.spec.paused and not observed.copy:
         if (request := pending_request(draft, *RequestKind)) and draft.stored.failover is None:
             # Refuse rather than postpone: the requester waits for an answer, and a failover after the pause would be a surprise.

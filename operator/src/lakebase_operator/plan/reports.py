@@ -167,6 +167,12 @@ class PageServerReport:
     busy_permille: int = 0
     """Processor time over the last 10 s; 1000 is one core."""
     layer_bytes: int = 0
+    cold_bytes: int = 0
+    """What an heir has yet to fetch."""
+    index_bytes: int = 0
+    """The memory that the indexes of the newest pages need; 0 from an older engine, and for a moment after a start."""
+    index_bytes_max: int = 0
+    """The memory that the page server has for them."""
     history_begins_ms: int = 0
     history_bytes: int = 0
     history_period_ms: int | None = None
@@ -180,6 +186,16 @@ class PageServerReport:
     """What is left to copy from the backup that the lakebase was restored from; None if the page server does not know."""
     borrowing_trouble: str = ""
     """Why that copy makes no progress."""
+
+
+@dataclass(frozen=True)
+class PageServerProgress:
+    """How a page server gets on that starts, or that fetches layers as an heir."""
+
+    still_ms: int
+    """The time since it was last seen to load something, or else since the operator's first look."""
+    is_advancing: bool
+    """It has loaded something since that look, and has not begun again, as one that keeps crashing does."""
 
 
 class ComputeRole(StrEnum):

@@ -13,6 +13,8 @@ class AdminAddress:
     """`host:port`."""
     server_name: str = ""
     """The name to verify the certificate against, if `address` has another host, such as a pod's IP address."""
+    metrics: str = ""
+    """`host:port` of the same member's metrics port."""
 
 
 @dataclass(frozen=True)

@@ -153,6 +153,9 @@ class PageServerStatus(Reply):
     borrowed_bytes: NonNegativeInt | None = None
     borrowing_trouble: str | None = None
     has_conditional_writes: bool | None = None
+    cold_bytes: NonNegativeInt | None = None
+    index_bytes_needed: NonNegativeInt | None = None
+    index_bytes_max: NonNegativeInt | None = None
 
 
 class Moment(Reply):

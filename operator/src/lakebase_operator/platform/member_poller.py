@@ -26,6 +26,7 @@ from lakebase_operator.platform.branch_list_poll import BranchListPoll
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.migration_poll import MigrationPoll
 from lakebase_operator.platform.poll import Poll
+from lakebase_operator.platform.progress_poll import ProgressPoll
 from lakebase_operator.platform.proxies import KNOCK_WAIT_MS, BranchKnocks, Knocks, proxy_report
 from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.platform.store_check import StoreCheck
@@ -159,7 +160,8 @@ class MemberPoller:
         store_seconds: the interval for polling object storage, until the lakebase's description is found.
         """
         self._safekeepers = _RolePolls(lambda name: clients.safekeeper(name).status(self._only_log))
-        self._page_servers = _RolePolls(lambda name: clients.page_server(name).status())
+        self._progress = ProgressPoll(clients)
+        self._page_servers = _RolePolls(self._progress.status)
         self._computes = _RolePolls(lambda name: clients.compute(name).status())
         self._proxies = _RolePolls(
             lambda name: proxy_report(clients, name, branch=self._only_log if name == self._shared_proxy else "")
@@ -285,6 +287,7 @@ class MemberPoller:
             safekeepers=self._safekeepers.last_report(began_at),
             page_servers=page_servers,
             loads=self._loads,
+            progress=self._progress.seen(page_servers, time.monotonic()),
             compute_load=self._usage.seen(cluster.spec.compute.autoscale, status, has_resources=site.has_resources),
             computes=computes,
             sorted_otherwise=self._sort_order.seen(status, computes),

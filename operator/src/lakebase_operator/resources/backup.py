@@ -1,6 +1,6 @@
 """The engine's arguments for a backup, a verification and a restore, without the program. Platforms add their own paths."""
 
-from lakebase_operator.api.backup import DAY_MS, Backup
+from lakebase_operator.api.backup import DAY_MS, PROVE_BUDGET_BYTES, Backup
 from lakebase_operator.api.bootstrap import Restore
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import Identity
@@ -8,6 +8,8 @@ from lakebase_operator.api.stream import SealedState
 
 BACKUP_JOB = "backup"
 VERIFICATION_JOB = "proof"
+RESUME_PATTERN = '"resume":"[0-9a-f-]*"'
+"""Finds in a verification's report where the next one goes on. Python and `grep` read it alike."""
 KEYS_PREFIX = "BACKUP_"
 """The engine reads the settings of the backup's store from the usual variables with this prefix."""
 
@@ -43,11 +45,22 @@ def list_arguments(backup: Backup, cluster: str) -> list[str]:
     return ["backup", "list", f"--from={backup.to.url}", f"--of={cluster}"]
 
 
-def verification_arguments(
-    backup: Backup, spec: ClusterSpec, cluster: str, part: tuple[int, int], sql_file: str
-) -> list[str]:
+def verification_variables(budget_bytes: int | None, resume: str) -> dict[str, str]:
+    """Returns the environment of a verification with a budget. An older engine ignores it, and checks everything."""
+    found = {"LAKEBASE_BUDGET": f"{budget_bytes or PROVE_BUDGET_BYTES}B"}
+    return found | {"LAKEBASE_RESUME": resume} if resume else found
+
+
+def first_shards_variables(spec: ClusterSpec) -> dict[str, str]:
+    """Returns the environment by which an import or a restore may choose more shards. An older engine ignores it."""
+    most, bootstrap = spec.page_servers.first_shards_max, spec.bootstrap
+    has_data = bootstrap.import_ is not None or bootstrap.restore is not None
+    return {"LAKEBASE_SHARDS_MAX": str(most)} if has_data and most > spec.page_servers.first_shards else {}
+
+
+def verification_arguments(backup: Backup, spec: ClusterSpec, cluster: str, sql_file: str) -> list[str]:
     """Returns the arguments for a verification of the newest backup. sql_file: has `verify.sql`, if that is declared."""
-    found = ["backup", "prove", f"--from={backup.to.url}", f"--of={cluster}", f"--part={part[0]}/{part[1]}"]
+    found = ["backup", "prove", f"--from={backup.to.url}", f"--of={cluster}"]
     if backup.verify is not None:
         database, _ = spec.bootstrap.login or ("postgres", "")
         found += [f"--database={backup.verify.database or database}", f"--sql={sql_file}"]

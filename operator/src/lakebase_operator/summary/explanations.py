@@ -132,6 +132,11 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Turn conditional writes on, or move to an object storage service that supports them.",
         quotes=False,
     ),
+    "ShardOutgrowsMemory": Explanation(
+        "A page server has so many pages that it is running out of memory for finding them. Nothing is lost. But once that "
+        "memory is full, reads of data that is not cached get slower.",
+        "Add page servers, which needs no downtime: see docs/guides/resharding.md.",
+    ),
     "SettingsOverridden": Explanation(
         "Lakebase overrides some of the PostgreSQL settings in the manifest, always or in the cases named.",
         "Remove them from spec.postgres.parameters.",

@@ -262,6 +262,8 @@ def _backup(situation: Situation) -> Iterator[Row]:
         if run is not None:
             text += f"; {what} is under way" + (f" ({run.progress})" if run.progress else "")
     yield Row("backup", text)
+    if verified is not None and verified.scope:
+        yield Row("backup", f"within its budget, the verification has checked {verified.scope}")
     if verified is not None and verified.warning:
         yield Row("backup", f"the verification was incomplete: {verified.warning}")
 

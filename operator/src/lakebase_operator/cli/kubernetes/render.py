@@ -78,7 +78,7 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
     if spec.backup is not None and status.identity is not None:
         jobs: list[RunJob] = [BackupJob(spec.backup, status.identity.cluster, "first")]
         if spec.backup.prove is not VerificationInterval.NEVER:
-            jobs.append(ProofJob(spec.backup, status.identity.cluster, "first", (1, 1)))
+            jobs.append(ProofJob(spec.backup, status.identity.cluster, "first"))
         found += [job_pod(cluster, owner, job.describe, defaults) for job in jobs]
     for step in _plan(cluster, Stored(status, "1")).steps:
         if isinstance(step, EnsureMember):

@@ -19,6 +19,7 @@ from lakebase_operator.api.bootstrap import STANDBY_FIXED, STANDBY_STAYS
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.api.stream import PROMOTION_FAILED, STANDBY_PHASE, restore_problem
+from lakebase_operator.cli.deadline import Deadline
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
 from lakebase_operator.cli.local.databases import apply_databases, check_databases
 from lakebase_operator.cli.person import Person
@@ -429,7 +430,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
 
     A fenced or sleeping lakebase counts as available. For a paused lakebase, the rest of the manifest is not waited for.
     """
-    deadline = time.monotonic() + timeout_seconds
+    deadline = Deadline(timeout_seconds, time.monotonic)
     before = daemon_starts(directory)
     # A stopped operator's status may be out of date. The new operator rewrites it when anything changes.
     old = None if daemons_run(directory) else read_status(directory)
@@ -465,7 +466,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
             may_start_at = time.monotonic()
         elif time.monotonic() - may_start_at >= _START_FAILS_SECONDS:
             raise NotReady(failed.message)
-        if time.monotonic() > deadline:
+        if deadline.has_passed(status.progress_ms):
             within, see = f"within {timeout_seconds:g} s", f"{directory.status_command} shows its state"
             if is_current and missing:
                 lacks = f"not all of the manifest was applied {within}: {'; '.join(missing)}"

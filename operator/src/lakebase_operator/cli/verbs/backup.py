@@ -2,8 +2,10 @@
 
 import uuid
 
+from lakebase_operator.api.backup import FULL
 from lakebase_operator.api.backup_status import BackupStatus, Runs
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.deadline import Deadline
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import LATE_SECONDS, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
@@ -12,11 +14,13 @@ from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.user_messages import CommandFailed
 
 
-def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, timeout: float) -> None:
+def back_up(
+    lakebase: Target, person: Person, *, prove: bool, keep: str | None, timeout: float, full: bool = False
+) -> None:
     """Returns when a backup has all commits from before the command, and with --prove is verified. Raises: CommandFailed."""
     lakebase.check_running()
     only_lakebase(lakebase, "backup")
-    deadline = person.seconds() + timeout
+    deadline = Deadline(timeout, person.seconds)
     try:
         state = _await_run(lakebase, person, RequestKind.BACKUP, deadline, keep or "")
         last = state.last
@@ -36,12 +40,14 @@ def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, 
                 f"the backup may lack the newest commits, since a page server or a safekeeper is behind or down: "
                 f"see `{lakebase.command('status')}`"
             )
-        if prove:
-            verification = _await_run(lakebase, person, RequestKind.VERIFY, deadline).last_proven
+        if prove or full:
+            verification = _await_run(lakebase, person, RequestKind.VERIFY, deadline, FULL if full else "").last_proven
             assert verification is not None, "a verification has just succeeded"
             person.tell(verification_text(verification))
             if verification.warning:
                 person.remark(verification.warning)
+            if full and (verification.scope or verification.parts > 1):
+                raise CommandFailed("the verification has not checked everything: try again, or upgrade the operator")
     except KeyboardInterrupt:
         person.remark(f"the backup continues in the background: `{lakebase.command('status')}` shows its progress")
         raise
@@ -64,15 +70,15 @@ def _no_place(lakebase: Target) -> CommandFailed:
     return CommandFailed(f"{lakebase.name} has no backup destination: add `backup: {{to: {{url: URL}}}}` to its spec")
 
 
-def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: float, keep: str = "") -> BackupStatus:
+def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: Deadline, to: str = "") -> BackupStatus:
     """Asks for a run, and returns the state after a run that began later has succeeded. Raises: CommandFailed."""
     what = "backup" if kind is RequestKind.BACKUP else "verification"
-    request = Request(str(uuid.uuid4()), kind, keep, asked_ms=person.now_ms())
+    request = Request(str(uuid.uuid4()), kind, to, asked_ms=person.now_ms())
     first = _state(lakebase, lakebase.read_status())
     before = _runs(first, kind)
     submit(lakebase, person, request)
     # Even a short --timeout leaves the operator time to begin.
-    answer_by = person.seconds() + min(ANSWER_SECONDS, max(LATE_SECONDS, deadline - person.seconds()))
+    answer_by = person.seconds() + min(ANSWER_SECONDS, max(LATE_SECONDS, deadline.at - person.seconds()))
     is_heard = False
     while True:
         status = lakebase.read_status()
@@ -97,7 +103,7 @@ def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: fl
             )
         waits = status.reason("NoBackupYet")
         doing = (runs.running and runs.running.progress) or (waits and waits.message) or f"the {what} is under way"
-        if is_heard and person.seconds() > deadline:
+        if deadline.has_passed(runs.running.progress_ms if runs.running else 0) and is_heard:
             raise CommandFailed(f"not done within --timeout, but the {what} continues in the background: {doing}")
         person.progress(doing)
         person.pause()

@@ -11,6 +11,7 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.deadline import Deadline
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import Branches, FoundBranch, Target
 from lakebase_operator.cli.values import LIFETIME_MS_MAX, NEVER
@@ -190,7 +191,7 @@ def parent_of(host: Target, name: str) -> Target:
 
 def await_ready(branches: Branches, person: Person, name: str, seconds: float) -> ClusterStatus:
     """Returns a declared branch's status once clients can connect. Raises: CommandFailed; the branch stays declared."""
-    began_at, progress = person.seconds(), Progress(person)
+    began_at, progress, deadline = person.seconds(), Progress(person), Deadline(seconds, person.seconds)
     while True:
         found, waited = branches.find(name), person.seconds() - began_at
         if found is None:
@@ -211,7 +212,7 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
             )
         stage = STARTING_STORAGE if status is None else start_stage(status)
         progress.show(f"branch {name}: {stage}", status)
-        if waited > seconds:
+        if deadline.has_passed(status.progress_ms if status else 0):
             why = progress.waits_for or stage
             raise CommandFailed(
                 f"branch {name} is not ready after {seconds:g} s, but continues to start in the background: {why}"

@@ -18,6 +18,7 @@ from lakebase_operator.api.stream import (
     StreamReach,
     other_standby_text,
 )
+from lakebase_operator.cli.deadline import Deadline
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
@@ -160,6 +161,7 @@ def _ask(
     to: str = "",
 ) -> ClusterStatus:
     request, began = Request(str(uuid.uuid4()), kind, to, asked_ms=person.now_ms()), person.seconds()
+    deadline = Deadline(timeout, person.seconds)
     submit(lakebase, person, request)
     for status, is_taken in follow(lakebase, person, request):
         if status.refusal is not None and status.refusal.request == request.id:
@@ -171,7 +173,7 @@ def _ask(
             raise CommandFailed("nothing was changed, since the operator has not answered: check that it is running")
         step = "reading the stream" if kind is RequestKind.LOOK else _promotion_step(status.standby)
         doing = next(iter(status.waiting), step)
-        if person.seconds() - began > timeout:
+        if deadline.has_passed(status.progress_ms):
             after = "nothing was changed" if kind is RequestKind.LOOK else "the promotion continues in the background"
             raise CommandFailed(f"not done within --timeout, and {after}: {doing}")
         person.progress(doing)

@@ -2,6 +2,7 @@
 
 from lakebase_operator.api.cluster import PageServers
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.deadline import Deadline
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.views.progress import cause
@@ -11,11 +12,14 @@ from lakebase_operator.user_messages import CommandFailed
 def reshard(target: Target, person: Person, *, count: int, timeout: float) -> None:
     """Waits until this many page servers serve. The change goes on if the command is interrupted. Raises: CommandFailed."""
     target.check_running()
-    deadline, text = person.seconds() + timeout, ""
-    for each in counts_to_declare(target.declared_spec().page_servers, target.read_status(), count):
+    declared, status = target.declared_spec().page_servers, target.read_status()
+    if declared.shards is None and declared.autoscale is None and status.splits_by_size:
+        person.remark("with a number in spec.pageServers.shards, page servers are no longer split by their size")
+    deadline, text = Deadline(timeout, person.seconds), ""
+    for each in counts_to_declare(declared, status, count):
         generation = target.declare_shards(each)
         while not (text := confirmation(status := target.read_status(), generation, each)):
-            if person.seconds() > deadline:
+            if deadline.has_passed(status.progress_ms):
                 why = "; ".join(status.waiting) or "check that the operator is running"
                 raise CommandFailed(f"not done within --timeout, but resharding continues in the background: {why}")
             if status.waiting:

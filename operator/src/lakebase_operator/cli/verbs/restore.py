@@ -10,6 +10,7 @@ from lakebase_operator.api.branch_status import KeptState, RestoreAnswer, Restor
 from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
 from lakebase_operator.api.quantities import format_duration, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, RestorePhase, RestoreState, Topic
+from lakebase_operator.cli.deadline import Deadline
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target
@@ -223,7 +224,7 @@ def _await_record(
     lakebase: Target, person: Person, request: Request, seconds: float
 ) -> tuple[ClusterStatus, RestoreRecord]:
     """Raises: CommandFailed."""
-    deadline, kind = person.seconds() + seconds, request.kind.value
+    deadline, kind = Deadline(seconds, person.seconds), request.kind.value
     status = _await_answer(lakebase, person, request, seconds)
     if not _mentions(status, request.id):
         # An operator that starts later must not restore anything unexpectedly.
@@ -237,14 +238,14 @@ def _await_record(
         if status.restore is None or status.restore.request != request.id:
             raise CommandFailed(f"the outcome of this {kind} is unknown: look at `{lakebase.command('status')}`")
         stage = _stage(status.restore)
-        if person.seconds() > deadline:
+        if deadline.has_passed(status.progress_ms):
             doing = "; ".join(filter(None, (stage, _waits(status))))
             raise CommandFailed(f"not done within {seconds:g} s, but the {kind} continues in the background: {doing}")
         progress.show(stage, status)
         person.pause()
         status = lakebase.read_status()
     if status.reopening is not None and not record.problem:
-        status = _await_clients(lakebase, person, kind, deadline)
+        status = _await_clients(lakebase, person, kind, deadline.at)
     return status, next((each for each in status.restores if each.request == request.id), record)
 
 

@@ -49,4 +49,5 @@ def verification_text(verification: LastVerification) -> str:
     checked = (
         f"{verification.layers} layers and {verification.relations} relations in {verification.took_ms / 1000:.1f} s"
     )
-    return f"backup {verification.number} was verified at {time_text(verification.at_ms)}: {checked}"
+    scope = f"; within its budget it has checked {verification.scope}" if verification.scope else ""
+    return f"backup {verification.number} was verified at {time_text(verification.at_ms)}: {checked}{scope}"

@@ -109,7 +109,10 @@ def _import(draft: Draft, job: ObservedJob | None) -> None:
         draft.wait("bootstrap: waits for object storage")
         return
     if job is not None and job.state is JobState.RUNNING and not job.message:
-        draft.wait(f"bootstrap: {job.progress or _WRITING}")
+        text = f"bootstrap: {job.progress or _WRITING}"
+        draft.wait(text)
+        if job.progress and text not in draft.stored.waiting:
+            draft.note(progress_ms=observed.now_ms)
         return
     if job is not None and job.state is JobState.RUNNING:
         # The job has not begun. The step is repeated, because the manifest may by now provide what the job lacks.
@@ -229,7 +232,7 @@ def _grant_shards(draft: Draft, log: Log) -> None:
         if member is None or not member.running or not member.disk or last is None or last.report is not None:
             continue
         # Wait for a running page server's first report. Without it, the page server would be replaced and lose its cache.
-        if last.silent_ms < PAGE_SERVER_SILENT_MS_MAX or is_attaching(member, last):
+        if last.silent_ms < PAGE_SERVER_SILENT_MS_MAX or is_attaching(draft, member, last):
             draft.wait(f"bootstrap: waits for {name} to start")
             return
     grant_map(draft, log, found)

@@ -17,7 +17,7 @@ from lakebase_operator.resources.shard_map import shard_map
 from lakebase_operator.resources.site import ENGINE_ROLES
 
 ATTACH_MS_MAX = 900_000
-"""How long a page server may take to attach its shard. After that it counts as dead, or unable to attach on its node."""
+"""A starting page server that has loaded nothing for this long counts as dead, or unable to attach its shard on its node."""
 PAGE_SERVER_SILENT_MS_MAX = 10_000
 """A page server that is silent to both operator and safekeepers for this long is replaced. A restart takes a second, a stall on a
 busy machine several; a replacement costs only the cache.
@@ -113,19 +113,22 @@ def _lost(draft: Draft, log: Log, grant: ShardGrant, member: ObservedMember | No
     is_urgent = _is_writer_missing(draft) and _is_machine_silent(draft, member)
     silent_ms_max = MACHINE_SILENT_MS_MAX if is_urgent else PAGE_SERVER_SILENT_MS_MAX
     is_fed = any(shard.connected and (shard.silent_ms or 0) < silent_ms_max for shard in known)
-    if is_attaching(member, last):
+    if is_attaching(draft, member, last):
         return ""
     if silent_ms >= silent_ms_max and _is_silent(last) and log.majority_answers() and not is_fed:
         return "its page server answers neither the operator nor the safekeepers"
     return ""
 
 
-def is_attaching(member: ObservedMember, last: LastReport[PageServerReport]) -> bool:
+def is_attaching(draft: Draft, member: ObservedMember, last: LastReport[PageServerReport]) -> bool:
     """Whether a page server runs but does not listen yet, because it is still loading the indexes of its layers.
 
-    That is slow for a large shard or slow object storage, and a replacement would have to start over on an empty disk.
+    That is slow for a large shard or slow object storage, and a replacement would have to start over on an empty disk. An older
+    engine reports no progress, so its whole start counts as a standstill.
     """
-    begins = member.running and not member.start_problem and member.running_ms < ATTACH_MS_MAX
+    progress = draft.observed.progress.get(member.name)
+    still_ms = member.running_ms if progress is None else min(member.running_ms, progress.still_ms)
+    begins = member.running and not member.start_problem and still_ms < ATTACH_MS_MAX
     return begins and last.problem is CallProblem.REFUSED
 
 

@@ -103,12 +103,20 @@ def next_free_shard(status: ClusterStatus) -> int:
     return max(status.next_shard, status.first_free_shard, *(grant.shard + 1 for grant in (*status.shards, *heirs)))
 
 
+def is_split_by_size(draft: Draft) -> bool:
+    """Whether the manifest leaves the number of shards to their size."""
+    declared = draft.spec.page_servers
+    return declared.shards is None and declared.autoscale is None and draft.status.splits_by_size
+
+
 def wanted_count(draft: Draft) -> int:
-    """How many shards the manifest asks for. With `autoscale`, that is the present number if it is within the limits."""
+    """How many shards the manifest asks for. If it names no number, that is the present one, within the limits of `autoscale`."""
     declared, present = draft.spec.page_servers, len(draft.stored.shards)
     if declared.autoscale is not None:
         return declared.autoscale.limited(present)
-    return present if draft.status.ignores_declared_shards else declared.shards
+    if is_split_by_size(draft):
+        return max(present, 1)
+    return present if draft.status.ignores_declared_shards else declared.shards or 1
 
 
 def _change(draft: Draft, found: StoredShardMap, joining: tuple[ShardGrant, ...]) -> ReshardState | None:

@@ -91,7 +91,8 @@ class _PodAddresses:
         """Returns the admin address of a member's pod. Raises: CallFailed if the pod has no IP address."""
         del role
         target = target_of(self._objects, self._owner.namespace, name)
-        return AdminAddress(join_address(target.address, PORTS[Port.ADMIN]), server_name=name)
+        admin, metrics = (join_address(target.address, PORTS[port]) for port in (Port.ADMIN, Port.METRICS))
+        return AdminAddress(admin, server_name=name, metrics=metrics)
 
     def postgres(self, compute: str) -> tuple[str, int]:
         """Returns the IP address and port of a compute's PostgreSQL. Raises: CallFailed if its pod has no address."""

@@ -20,7 +20,9 @@ from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.programs import DENIED, ProgramFailed, run
 from lakebase_operator.platform.stored_description import read_description
 from lakebase_operator.resources.backup import (
+    RESUME_PATTERN,
     VERIFICATION_JOB,
+    first_shards_variables,
     restore_arguments,
 )
 from lakebase_operator.resources.initdb import OPTIONS
@@ -125,7 +127,10 @@ class Jobs:
             return ""
         report = job.scratch / "report.json"
         await self._run_on(job, [*command, f"--report={report}"], environment)
-        return (self._sql_report if asked.has_sql_report else report).read_text(errors="replace")
+        text = report.read_text(errors="replace")
+        if not asked.has_sql_report:
+            return text
+        return "\n".join((*re.findall(RESUME_PATTERN, text), self._sql_report.read_text(errors="replace")))
 
     def _programs_of(self, major: int) -> str:
         """Returns the directory of a major's programs. Raises: ProgramFailed if this machine has none."""
@@ -166,6 +171,7 @@ class Jobs:
         await self._make_scratch(self._import_job)
         arguments = restore_arguments(restore, step.identity, step.shards, settings.object_storage_url, step.sealed)
         environment = job_environment(restore.storage, cluster.spec.object_storage.kms_key)
+        environment = {**environment, **first_shards_variables(cluster.spec)}
         await self._run_on(self._import_job, [settings.engine.lakebase, *arguments], environment)
         return ""
 
@@ -183,7 +189,10 @@ class Jobs:
         files = ["--scratch", str(self._directory.jobs), "--progress-to", str(self._import_job.progress)]
         # Listed while `cluster.json` does not exist: afterwards, other directories are those of branches and restores.
         leftovers = self._leftovers(step)
-        environment = job_environment(None, cluster.spec.object_storage.kms_key)
+        environment = {
+            **job_environment(None, cluster.spec.object_storage.kms_key),
+            **first_shards_variables(cluster.spec),
+        }
         command = [lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files]
         said = await run(command, environment, _JOB_SECONDS, returns_errors=True)
         shutil.rmtree(self._import_job.scratch, ignore_errors=True)

@@ -20,7 +20,6 @@ metadata: {name: demo}
 spec:
   compute: {replicas: 1, cache: {size: 1Gi}}
   safekeepers: {count: 3}
-  pageServers: {shards: 1}
 """
 """The smallest lakebase that survives the loss of its primary."""
 

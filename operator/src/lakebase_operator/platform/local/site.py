@@ -192,7 +192,8 @@ class LocalSite:
 
     def admin(self, name: str, role: Role) -> AdminAddress:
         """Returns a member's admin address, whether or not the member runs."""
-        return AdminAddress(self.place(name, role).address(Port.ADMIN))
+        place = self.place(name, role)
+        return AdminAddress(place.address(Port.ADMIN), metrics=place.address(Port.METRICS))
 
     def postgres(self, compute: str) -> tuple[str, int]:
         """Returns the host and port of a compute's PostgreSQL."""

@@ -12,7 +12,7 @@ from lakebase_operator.api.bootstrap import VolumeClaimReference
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import Identity
 from lakebase_operator.api.stream import SealedState
-from lakebase_operator.resources.backup import restore_arguments
+from lakebase_operator.resources.backup import first_shards_variables, restore_arguments
 from lakebase_operator.resources.initdb import OPTIONS
 from lakebase_operator.resources.kubernetes.job import (
     SCRATCH,
@@ -124,7 +124,7 @@ def import_pod(
         spec["securityContext"] = kept if user is None else {**kept, "runAsUser": user, "runAsGroup": user}
     meta = metadata(owner, name, role=IMPORT, annotations={naming.ANNOTATION_REVISION: key, **UNDISTURBED})
     document = new_object("Pod", meta, spec={**spec, "volumes": volumes})
-    document = with_object_storage(document, storage)
+    document = with_object_storage(document, storage, first_shards_variables(cluster.spec))
     return document if restore is None else with_backup_storage(document, restore.storage)
 
 

@@ -10,6 +10,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.object_storage import ObjectStorage
+from lakebase_operator.resources.backup import RESUME_PATTERN
 from lakebase_operator.resources.job import Access, JobDescription, JobSite
 from lakebase_operator.resources.kubernetes.job import (
     SCRATCH,
@@ -30,6 +31,7 @@ ANNOTATION_SQL = f"{naming.API_GROUP}/verify-sql"
 """On a verification's pod: `backup.verify.sql`. The kubelet makes a file of it, so that no shell ever sees the text."""
 _SQL_DIRECTORY = "/etc/lakebase-verify"
 _SQL_FILE = "verify.sql"
+_REPORT = "/tmp/report"
 _SQL_REPORT = "/tmp/sql-report"
 _COPIES = "/lakebase-engine"
 _COPIED_LIBRARY = f"{_COPIES}/liblakebase_vfs.so"
@@ -103,12 +105,13 @@ def _command(job: JobDescription, *, copies_engine: bool) -> tuple[str, list[str
         arguments.insert(0, PodSite.postgres_bin_dir(job.converts_majors[-1]))
     if job.has_report:
         script += '\n[ -w /dev/stdout ] && set -- "$@" --progress-to /dev/stdout'
-        options += "" if job.has_sql_report else " --report /dev/termination-log"
+        options += f" --report {_REPORT if job.has_sql_report else '/dev/termination-log'}"
     if job.certificate_of:
         options += f" --tls-dir {CERTIFICATES} --tls-name own"
     if job.has_sql_report:
         # Copied only after a success: with any message, Kubernetes would not keep the end of a failed job's log.
-        return f'{script}\nlakebase "$@" {options}\ncat {_SQL_REPORT} >/dev/termination-log\n', arguments
+        message = f"{{ grep -o '{RESUME_PATTERN}' {_REPORT} || true; cat {_SQL_REPORT}; }} >/dev/termination-log"
+        return f'{script}\nlakebase "$@" {options}\n{message}\n', arguments
     return f'{script}\nexec lakebase "$@" {options}\n', arguments
 
 

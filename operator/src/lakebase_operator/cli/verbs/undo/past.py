@@ -7,6 +7,7 @@ import threading
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
 
+from lakebase_operator.cli.deadline import WithoutProgress
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.branch import await_ready, branch_manifest
@@ -18,7 +19,7 @@ READ_ONLY = "-c default_transaction_read_only=on"
 """For PGOPTIONS."""
 
 _NAME = re.compile("past-[0-9a-f]{8}")
-_READY_SECONDS = 600
+_READY_SECONDS = WithoutProgress(600)
 
 
 @contextmanager

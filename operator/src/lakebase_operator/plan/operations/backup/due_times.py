@@ -1,4 +1,4 @@
-"""When backups and verifications are due, how long they may take, when they are old, and which tables are checked next."""
+"""When backups and verifications are due, how long they may take, and when they are old."""
 
 from lakebase_operator.api.backup import DAY_MS, Backup, VerificationInterval
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification, Runs
@@ -8,7 +8,7 @@ BACKUP_RETRY_MS = 10_000
 BACKUP_RETRY_MS_MAX = 600_000
 VERIFICATION_RETRY_MS = 300_000
 VERIFICATION_RETRY_MS_MAX = DAY_MS
-"""The pause after a failure doubles up to these limits. A verification reads the whole backup, so it is repeated more rarely."""
+"""The pause after a failure doubles up to these limits. A verification costs more, so it is repeated more rarely."""
 BACKUP_GRACE_MS = 1_800_000
 VERIFICATION_GRACE_MS = DAY_MS
 """A success counts as old when the next one is overdue by this, plus twice the time that it took."""
@@ -18,11 +18,10 @@ RUN_MS_MIN = 3 * 3_600_000
 """The least time limit of a job. A statement of `verify.sql` alone may take an hour."""
 
 _SLOW_RATE_MIB = 10
-_ALL_TABLES_DAYS = 28
 _VERIFICATION_DAYS = {
     VerificationInterval.DAILY: 1,
     VerificationInterval.WEEKLY: 7,
-    VerificationInterval.MONTHLY: _ALL_TABLES_DAYS,
+    VerificationInterval.MONTHLY: 28,
 }
 _DOUBLINGS_MAX = 20
 
@@ -32,15 +31,10 @@ def with_times(declared: Backup, state: BackupStatus) -> BackupStatus:
     return state.but(backups=_of_backups(declared, state), proofs=_of_verifications(declared, state))
 
 
-def next_part(prove: VerificationInterval, last: LastVerification | None) -> tuple[int, int]:
-    """Returns which part of the tables is checked next, and of how many, so that each table has its turn within 28 days."""
-    parts = _ALL_TABLES_DAYS // _VERIFICATION_DAYS.get(prove, _ALL_TABLES_DAYS)
-    return (last.part % parts + 1 if last is not None and last.parts == parts else 1), parts
-
-
 def time_limit_ms(declared: Backup, state: BackupStatus, runs: Runs, last: LastBackup | LastVerification | None) -> int:
-    """Returns the age at which a job counts as hung. runs, last: of the backups, or of the verifications.
+    """Returns the time without visible progress after which a job counts as hung.
 
+    runs, last: of the backups, or of the verifications.
     The operator cannot see a pod's progress, so there is time to read the whole backup slowly. The limit doubles whenever it
     is reached, so that a healthy job of any length succeeds in the end.
     """

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from pydantic import BaseModel, Field, ValidationError
 
-from lakebase_operator.api.backup import DAY_MS, Backup, parse_keep_hours
+from lakebase_operator.api.backup import DAY_MS, FULL, Backup, parse_keep_hours
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification, Run, Runs
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.majors import MAJORS
@@ -25,7 +25,7 @@ from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.storage_costs import PROGRESS_MS
 from lakebase_operator.plan.model import BACKUP_REQUESTS, JobState, ObservedJob, RemoveJob, RequestKind, Result
-from lakebase_operator.plan.operations.backup.due_times import next_part, time_limit_ms, with_times
+from lakebase_operator.plan.operations.backup.due_times import time_limit_ms, with_times
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.resources.backup import BACKUP_JOB, VERIFICATION_JOB
 
@@ -68,6 +68,10 @@ class _BackupReport(_Report):
 class _VerificationReport(_Report):
     relations: int
     layers: int
+    layer_bytes: int = 0
+    table_bytes: int = 0
+    scope: str = Field(default="", max_length=REASON_CHARACTERS)
+    resume: str = Field(default="", pattern="^[0-9a-f-]{0,128}$")
     took_ms: int
 
 
@@ -90,13 +94,15 @@ def keep_backups(draft: Draft, log: Log) -> None:
         keep_hours = max(keep_hours, state.keep_hours)
         state = state.but(backups=state.backups.but(is_requested=True), keep_hours=keep_hours)
     elif requested is RequestKind.VERIFY:
-        state = state.but(proofs=state.proofs.but(is_requested=True))
+        is_full = state.is_full_requested or (draft.observed.request is not None and draft.observed.request.to == FULL)
+        state = state.but(proofs=state.proofs.but(is_requested=True), is_full_requested=is_full)
     if (run := state.backups.running) is not None:
         committed = (run.lsn, run.lsn_ms) if run.lsn_ms else None
         job = BackupJob(declared, draft.identity.cluster, run.key, run.keep_hours, committed)
         state = _follow_backup(draft, state, run, job)
     if (run := state.proofs.running) is not None:
-        step = ProofJob(declared, draft.identity.cluster, run.key, (run.part, run.parts), _majors(draft))
+        resume = None if run.is_full else state.last_proven.resume if state.last_proven else ""
+        step = ProofJob(declared, draft.identity.cluster, run.key, resume, _majors(draft))
         state = _follow_verification(draft, state, run, step)
     state = _begin_due(draft, log, declared, with_times(declared, state))
     if state.last is not None and (key := _lookup_key(state, now_ms)):
@@ -167,7 +173,7 @@ def _take_up_request(draft: Draft) -> tuple[RequestKind | None, int]:
     counts = draft.spec.backup.keep.model_dump(exclude_none=True)
     default_hours = REQUESTED_HOURS if counts and "last" not in counts else 0
     try:
-        keep_hours = parse_keep_hours(request.to) if request.to else default_hours
+        keep_hours = parse_keep_hours(request.to) if request.to not in ("", FULL) else default_hours
     except ValueError as error:
         refuse(draft, request, str(error))
         return None, 0
@@ -190,8 +196,8 @@ def _begin_due(draft: Draft, log: Log, declared: Backup, state: BackupStatus) ->
         run = Run(key=backup_key, lsn=format_lsn(lsn), lsn_ms=lsn_ms, unflushed=servers, keep_hours=state.keep_hours)
         state = state.but(backups=_begun(draft, state.backups, run), keep_hours=0)
     if state.last is not None and _is_due(draft, state.proofs) and not _is_being_repaired(state, state.last):
-        part, parts = next_part(declared.prove, state.last_proven)
-        state = state.but(proofs=_begun(draft, state.proofs, Run(key=verification_key, part=part, parts=parts)))
+        run = Run(key=verification_key, is_full=state.is_full_requested)
+        state = state.but(proofs=_begun(draft, state.proofs, run), is_full_requested=False)
     return with_times(declared, state)
 
 
@@ -315,13 +321,14 @@ def _follow_verification(draft: Draft, state: BackupStatus, run: Run, step: Proo
         # The verification has marked any damaged copies. They can be replaced only while the first store still has those layers.
         state = state.but(backups=state.backups.but(is_requested=True))
     if report is None:
-        return state.but(proofs=runs)
-    verification = LastVerification(number=report.number, at_ms=runs.ended_ms, part=run.part, parts=run.parts)
+        # The run that replaces a failed or interrupted full one has to look at the same damage.
+        return state.but(proofs=runs, is_full_requested=state.is_full_requested or (run.is_full and not runs.running))
+    verification = LastVerification(number=report.number, at_ms=runs.ended_ms)
     verification = verification.but(**report.facts(), warning=report.warning[:REASON_CHARACTERS])
-    draft.event(
-        "BackupProven",
-        f"backup {verification.number}: {verification.layers} layers and {verification.relations} relations are sound",
+    text = (
+        f"backup {verification.number}: {verification.layers} layers and {verification.relations} relations are sound"
     )
+    draft.event("BackupProven", f"{text} ({verification.scope})" if verification.scope else text)
     if verification.warning:
         draft.event("BackupWarning", verification.warning, warning=True)
     return state.but(proofs=runs, last_proven=verification)
@@ -350,7 +357,7 @@ def _follow(
         return runs.but(running=None, is_requested=True, evictions=runs.evictions + 1), None
     if waits and age_ms >= START_MS_MAX:
         return _ended(runs, now_ms, f"the job does not begin: {waits}"), None
-    if job.state is JobState.RUNNING and age_ms >= limit_ms:
+    if job.state is JobState.RUNNING and min(age_ms, draft.since_ms(run.progress_ms)) >= limit_ms:
         problem = (
             f"the job did not end within {limit_ms // 3_600_000} hours, and was stopped: the next gets twice as long"
         )

@@ -13,6 +13,7 @@ from lakebase_operator.resources.backup import (
     create_variables,
     list_arguments,
     verification_arguments,
+    verification_variables,
 )
 from lakebase_operator.resources.job import Access, ExpectedLine, JobDescription, JobSite, Priority
 
@@ -71,8 +72,8 @@ class ProofJob(RunJob):
     backup: Backup
     cluster: str
     key: str
-    part: tuple[int, int]
-    """Which part of the tables is checked, counted from 1, and of how many."""
+    resume: str | None = ""
+    """Where the last verification has stopped; empty before the first. None checks everything."""
     majors: tuple[int, ...] = (POSTGRES_MAJOR,)
     """The majors of PostgreSQL that the backup may have."""
 
@@ -81,7 +82,8 @@ class ProofJob(RunJob):
         return JobDescription(
             name=VERIFICATION_JOB,
             key=self.key,
-            arguments=verification_arguments(self.backup, cluster.spec, self.cluster, self.part, where.sql_file),
+            arguments=verification_arguments(self.backup, cluster.spec, self.cluster, where.sql_file),
+            variables=None if self.resume is None else verification_variables(self.backup.prove_budget, self.resume),
             backup_store=self.backup.to,
             starts_majors=self.majors,
             sql="" if self.backup.verify is None else self.backup.verify.sql,

@@ -12,6 +12,7 @@ from lakebase_operator.plan.branch.rollout import first_unhealthy
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import cannot_start, has_primary
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
+from lakebase_operator.plan.core.progress import last_progress_ms
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.model import Request, RequestKind
@@ -121,7 +122,8 @@ def follow_rollout(draft: Draft, log: Log) -> None:
         _note(draft, state.but(rollout=progress))
     elif not rollout.problem:
         trouble = next(filter(None, map(stored.reason, _TROUBLES)), None)
-        if draft.since_ms(rollout.progress_ms) >= (TROUBLE_MS_MAX if trouble else STALLED_MS_MAX):
+        since_ms = rollout.progress_ms if trouble else last_progress_ms(draft, rollout.progress_ms)
+        if draft.since_ms(since_ms) >= (TROUBLE_MS_MAX if trouble else STALLED_MS_MAX):
             cause = next(iter((*draft.waiting, *lines)), f"{unhealthy or 'the primary'} is not back")
             problem = (trouble.message if trouble else cause)[:MESSAGE_CHARACTERS]
             _note(draft, state.but(rollout=rollout.but(problem=problem)))

@@ -27,22 +27,30 @@ from lakebase_operator.plan.branch.lost_page_servers import (
     first_generation,
     next_map_version,
 )
-from lakebase_operator.plan.branch.shard_maps import is_retired, newest_map, next_free_shard, record_end, wanted_count
+from lakebase_operator.plan.branch.shard_maps import (
+    is_retired,
+    is_split_by_size,
+    newest_map,
+    next_free_shard,
+    record_end,
+    wanted_count,
+)
 from lakebase_operator.plan.cluster.branch_list import metadata_server
 from lakebase_operator.plan.cluster.branch_point import even_shards
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
+from lakebase_operator.plan.core.progress import last_progress_ms
 from lakebase_operator.plan.core.quorum import Log, registered_generations
 from lakebase_operator.plan.model import RemoveMember
-from lakebase_operator.plan.operations.reshard.autoscaling import Proposal, propose
+from lakebase_operator.plan.operations.reshard.autoscaling import Proposal, note_divided, propose, propose_by_size
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard, MapStep
 from lakebase_operator.plan.reports import CallProblem, PageServerReport, ShardRange, Standing
 from lakebase_operator.resources.site import Role
 
 START_MS_MAX = ATTACH_MS_MAX
-"""A change is given up if an heir has never answered this long after it was stored: it finds no node, say, or keeps crashing."""
+"""The limit on a standstill while an heir has never answered: it finds no node, say, or keeps crashing."""
 FILL_MS_MAX = 7_200_000
-"""The limit once all heirs have started, and still fetch layers or catch up. Two hours are enough for 200 GB at 30 MB/s."""
+"""The limit once all heirs have started. Fetching layers is progress, but taking in WAL is not: an heir may never catch up."""
 RETRY_MS = 600_000
 """The pause after a change has failed, so that the next attempt does not load the parents at once. A new manifest ends it."""
 READERS_MS_MAX = 21_600_000
@@ -58,9 +66,12 @@ def note_declared_shards(draft: Draft) -> None:
     """Records `spec.pageServers.shards`, to tell a new wish from a difference that an older operator has ignored.
 
     An older operator ran the shards that it found, whatever the manifest said. An upgrade alone must not change them.
+    So a status that an older operator wrote keeps its default of one shard. A lost status counts as new, which merges nothing.
     """
-    stored, declared = draft.stored, draft.spec.page_servers.shards
-    if not stored.declared_shards and stored.shards and _was_declared_before(draft):
+    stored, declared = draft.stored, draft.spec.page_servers.shards or 1
+    if draft.kind is Kind.MAIN and (stored.splits_by_size or not (stored.shards or stored.declared_shards)):
+        draft.note(splits_by_size=True, declared_shards=draft.spec.page_servers.shards or 0)
+    elif not stored.declared_shards and stored.shards and _was_declared_before(draft):
         if declared != len(stored.shards):
             draft.note(declared_shards=declared, ignores_declared_shards=True)
     elif declared != stored.declared_shards:
@@ -78,7 +89,7 @@ def _was_declared_before(draft: Draft) -> bool:
     if stored.observed_generation == draft.observed.generation or stored.accepted_spec is None:
         return stored.observed_generation == draft.observed.generation
     accepted = cast("Mapping[str, object]", stored.accepted_spec.get("pageServers") or {})
-    return accepted.get("shards", 1) == draft.spec.page_servers.shards
+    return accepted.get("shards", 1) == (draft.spec.page_servers.shards or 1)
 
 
 def reshard(draft: Draft, log: Log) -> None:
@@ -90,6 +101,7 @@ def reshard(draft: Draft, log: Log) -> None:
     _announce(draft)
     change = stored.resharding
     if change is None:
+        note_divided(draft)
         _consider(draft, log)
         return
     match change.phase:
@@ -125,9 +137,11 @@ def _consider(draft: Draft, log: Log) -> None:
         proposal = Proposal(ReshardCause.DECLARED, tuple(even_ranges(count)), "")
     elif declared.autoscale is not None:
         proposal = propose(draft, declared.autoscale)
-    elif count != declared.shards:
+    elif is_split_by_size(draft):
+        proposal = propose_by_size(draft)
+    elif count != (declared.shards or 1):
         text = (
-            f"spec.pageServers.shards was {declared.shards} before the operator could change page servers, so there stay "
+            f"spec.pageServers.shards was {declared.shards or 1} before the operator could change page servers, so there stay "
             f"{count}: write another number, or use the command `reshard`"
         )
         proposal = Proposal(ReshardCause.DECLARED, (), text)
@@ -219,7 +233,7 @@ def _fill(draft: Draft, log: Log, change: ReshardState) -> None:
     limit_ms = FILL_MS_MAX if have_started else START_MS_MAX
     if not _is_wanted(draft, change):
         draft.grant(resharding=change.but(phase=ReshardPhase.GIVE_UP))
-    elif unready and _elapsed_ms(draft, change.stored_ms) >= limit_ms:
+    elif unready and _elapsed_ms(draft, last_progress_ms(draft, change.stored_ms)) >= limit_ms:
         shard, why = min(unready.items())
         problem = f"after {limit_ms // 60_000} minutes {page_server(draft.name, shard)} {why}"
         draft.grant(resharding=_failed(draft, change, problem).but(phase=ReshardPhase.GIVE_UP))
@@ -253,6 +267,8 @@ def _why_not_ready(draft: Draft, log: Log, change: ReshardState, heir: ShardGran
 def _is_wanted(draft: Draft, change: ReshardState) -> bool:
     """Whether the manifest still permits the number of shards that a change leads to."""
     autoscale = draft.spec.page_servers.autoscale
+    if is_split_by_size(draft):
+        return change.cause is not ReshardCause.DECLARED or change.to_shards > change.from_shards
     return change.to_shards == (wanted_count(draft) if autoscale is None else autoscale.limited(change.to_shards))
 
 

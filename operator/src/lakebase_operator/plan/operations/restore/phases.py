@@ -22,6 +22,7 @@ from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import fails_to_start, is_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.max_loss import successor_lacks_limit
+from lakebase_operator.plan.core.progress import last_progress_ms
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.seal import has_stream, ships_other_log
 from lakebase_operator.plan.operations.restore.kept_slots import forget_reused_slots, slots_to_keep
@@ -33,7 +34,7 @@ from lakebase_operator.plan.operations.restore.upgrade import end_old_log, is_fe
 from lakebase_operator.plan.reports import ComputeReport, ShardRange
 
 PREPARATION_MS_MAX = 600_000
-"""A successor that is not ready by then is given up. It needs seconds; the rest is room for a node that has to be added."""
+"""A successor without progress for so long is given up. It needs seconds; the rest is room for a node that has to be added."""
 _UNSEALING_MS_MAX = 60_000
 """An upgrade whose primary has not left its seal by then is recorded all the same, so that it can be undone."""
 _OLD_SHIPPER_MS_MAX = 10_000
@@ -95,7 +96,9 @@ def _why_given_up(draft: Draft, restore: RestoreState) -> str:
     if why := held_by(draft, Work.PREPARE_RESTORE):
         return why
     limit_ms = PREPARATION_MS_MAX if restore.upgrade is None else restore.upgrade.limit_ms
-    if draft.observed.now_ms - restore.started_ms > limit_ms:
+    # Writes wait during an upgrade, so its limit does not move.
+    since_ms = last_progress_ms(draft, restore.started_ms) if restore.upgrade is None else restore.started_ms
+    if draft.observed.now_ms - since_ms > limit_ms:
         limit = f"{limit_ms // 60_000} minutes" if restore.upgrade is None else f"{limit_ms / 1000:g} s"
         return f"the new state was not ready after {limit}: {'; '.join(draft.stored.waits_of(Topic.RESTORE))}"
     if successor is None:

@@ -10,7 +10,7 @@ from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.operations.standby.identity import probe_uuid
-from lakebase_operator.resources.backup import VERIFICATION_JOB, verification_arguments
+from lakebase_operator.resources.backup import VERIFICATION_JOB, verification_arguments, verification_variables
 from lakebase_operator.resources.job import ExpectedLine, JobDescription, JobSite, Priority
 from lakebase_operator.resources.outline import OUTLINE_VARIABLE
 from lakebase_operator.resources.source_logins import logins_statement
@@ -84,22 +84,24 @@ class SealJob(RunJob):
 class StandbyVerificationJob(RunJob):
     """`lakebase backup prove` of the newest backup and its stream, with the standby's image and parameters.
 
-    Its message says how clients log in to the source (`logins.py`).
+    Its message says how clients log in to the source (`logins.py`), after a line that matches `RESUME_PATTERN`.
     """
 
     standby: Standby
     key: str
+    resume: str = ""
 
     def describe(self, cluster: Declared, where: JobSite) -> JobDescription:
         """The source may be upgraded at any time, so the job gets all majors."""
         standby = self.standby
         verify = standby.verify or Verify.model_construct(sql="", database="postgres")
         backup = Backup(to=BackupStorage(url=standby.source)).model_copy(update={"verify": verify})
-        arguments = verification_arguments(backup, cluster.spec, standby.of, (1, 1), where.sql_file)
+        arguments = verification_arguments(backup, cluster.spec, standby.of, where.sql_file)
         return JobDescription(
             name=VERIFICATION_JOB,
             key=self.key,
             arguments=[it for it in arguments if it != "--of="],
+            variables=verification_variables(standby.prove_budget, self.resume),
             backup_store=standby.storage,
             starts_majors=MAJORS,
             sql=verify.sql + logins_statement(cluster.spec, where.sql_report_file),

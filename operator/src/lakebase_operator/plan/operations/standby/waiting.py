@@ -39,7 +39,7 @@ from lakebase_operator.plan.operations.standby.step_types import (
     StreamLookJob,
     no_stream,
 )
-from lakebase_operator.resources.backup import VERIFICATION_JOB
+from lakebase_operator.resources.backup import RESUME_PATTERN, VERIFICATION_JOB
 from lakebase_operator.resources.outline import differences_in
 
 LOOK_MS = 60_000
@@ -299,14 +299,16 @@ def _follow_verification(draft: Draft, declared: Standby, state: StandbyStatus) 
     # A promotion needs the processors and the quota.
     is_due = overdue_ms >= 0 and state.reach is not None and not state.promotion and not state.seal
     key = f"verify-{state.verification_ms}-{draft.observed.generation}-{overdue_ms // _VERIFICATION_MS_MAX}"
-    step = StandbyVerificationJob(_of_found_source(declared, state), key)
+    step = StandbyVerificationJob(_of_found_source(declared, state), key, state.verification_resume)
     job = follow_job(draft, VERIFICATION_JOB, step if is_due else None)
     if job is None:
         return follow_logins(draft, state)
     if job.state is JobState.SUCCEEDED:
-        state, is_taken = take_logins(draft, state, job.message)
+        found = re.match(f"({RESUME_PATTERN})\n", job.message)
+        state, is_taken = take_logins(draft, state, job.message[found.end() if found else 0 :])
         if not is_taken:
             return state
+        state = state.but(verification_resume=found[1].split('"')[3] if found else "")
     state = state.but(is_verification_due=False)
     problem = (job.message or "the job failed without a message") if job.state is JobState.FAILED else ""
     draft.event("ProofFailed" if problem else "BackupProven", problem or "the stream is sound", warning=bool(problem))
