@@ -20,7 +20,7 @@ from bench.usage import resident_kib
 from lakebase_testing.environment import scratch
 from lakebase_testing.local import LocalLakebase, superuser_dsn, time_of_first_write
 from lakebase_testing.postgres import Connection, StockServer, base_backup, number, value
-from lakebase_testing.waiting import hold
+from lakebase_testing.waiting import hold, wait_for
 
 TABLES = 100_000
 SAMPLES = 300
@@ -100,13 +100,22 @@ def _wake(lakebase: LocalLakebase, source: Source) -> float:
     lakebase.up()
     lakebase.wait_status("sleep", lambda it: it.is_asleep and not lakebase.computes(), LIMIT_SECONDS)
     began_at = time.perf_counter()
+    wait_for("the first row", lambda: _has_row(dsn), LIMIT_SECONDS)
+    seconds = time.perf_counter() - began_at
     with psycopg.connect(dsn, autocommit=True) as connection:
-        assert value(connection, "select v from t17") == 17
-        seconds = time.perf_counter() - began_at
         assert number(connection, _COUNTED) == TABLES, "statistics were lost"
         _check(lakebase, lakebase.wait_ready(LIMIT_SECONDS).primary, source)
     print(f"  wake: {seconds:.2f} s", flush=True)
     return seconds
+
+
+def _has_row(dsn: str) -> bool:
+    try:
+        with psycopg.connect(dsn, autocommit=True) as connection:
+            return value(connection, "select v from t17") == 17
+    except psycopg.OperationalError:
+        # The endpoint refuses a client after 10 s, and a slower wake is still a figure.
+        return False
 
 
 def _add_replica(lakebase: LocalLakebase, source: Source) -> float:
