@@ -45,7 +45,10 @@ def test_committed_reference_is_up_to_date(written: dict[str, str]) -> None:
         ("commands.md", "**On Kubernetes:** Open psql as the superuser."),
         ("commands.md", "Usage: `lakebase export DIR`."),
         ("commands.md", "Usage: `kubectl lakebase export LAKEBASE`."),
-        ("commands.md", "| `--timeout S` | seconds to wait for completion (default: 3600, and longer while data is being loaded) |"),
+        (
+            "commands.md",
+            "| `--timeout S` | seconds to wait for completion (default: 3600, and longer while data is being loaded) |",
+        ),
         ("lakebase.md", "Needs `--safekeeper`, `--cluster`, `--branch`, `--term`, `--writer`."),
         ("commands.md", "| `--to COMPUTE` | the new primary (default: the best replica, or a spare) |"),
         ("configuration.md", '| `disk.headroom` | size | `"256MiB"` | Free space'),

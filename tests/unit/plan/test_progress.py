@@ -12,7 +12,7 @@ from lakebase_operator.plan.model import Stored
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import PageServerProgress
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.progress_poll import ProgressPoll
+from lakebase_operator.platform.progress_poll import STEADY_SECONDS, ProgressPoll
 
 
 @pytest.mark.parametrize(
@@ -32,6 +32,17 @@ def test_only_a_growing_count_is_progress(counts: list[int], expected: PageServe
 
     assert poll.seen(["ps"], 100.0) == {"ps": expected}
     assert poll.seen([], 100.0) == poll.seen(["ps"], 100.0) == {}
+
+
+@pytest.mark.parametrize(("up_seconds", "is_advancing"), [(STEADY_SECONDS - 1, False), (STEADY_SECONDS, True)])
+def test_a_start_soon_after_the_last_is_no_progress(up_seconds: float, is_advancing: bool) -> None:
+    """A page server may answer once between its crashes. A restart of one that has served for long does count."""
+    poll = ProgressPoll(cast("Clients", None))
+    poll.note_answer("ps", 0, 0.0)
+    for count in (1, 2):
+        poll.note("ps", count, up_seconds, is_start=True)
+
+    assert poll.seen(["ps"], up_seconds)["ps"].is_advancing is is_advancing
 
 
 def test_progress_is_written_rarely_and_a_standstill_never() -> None:

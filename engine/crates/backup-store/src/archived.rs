@@ -14,7 +14,7 @@ use crate::{
 /// What to do so that no further copy is archived.
 pub(crate) const ADVICE: &str = "exempt backups from the lifecycle rule, or declare a `renewAfter` below its age";
 
-const READS_AT_ONCE: usize = 32;
+const READS_AT_ONCE: usize = 64;
 /// The most copies that a restore tries.
 const SAMPLE_MAX: usize = 256;
 /// By default, S3 archives no smaller object.
@@ -25,10 +25,16 @@ impl Backups {
     /// a restore takes the same time at any size.
     pub(crate) fn check_readable(&self, record: &Record) -> Result<(), BackupError> {
         let sample = sample_of(&record.copies);
-        let mut archived = self.archived(sample.iter().copied())?;
-        if !archived.is_empty() && sample.len() < record.copies.len() {
-            archived = self.archived(record.copies.iter())?;
+        if self.archived(sample.into_iter())?.is_empty() {
+            Ok(())
+        } else {
+            self.refuse_archived(record, &record.copies)
         }
+    }
+
+    /// Fails if one of these `copies` of `record` is archived. Sends a request for each.
+    pub(crate) fn refuse_archived(&self, record: &Record, copies: &[StoredCopy]) -> Result<(), BackupError> {
+        let archived = self.archived(copies.iter())?;
         let Some(first) = archived.first() else { return Ok(()) };
         Err(BackupError::Refused(format!(
             "{} layers of backup {} are archived, such as {}: bring them back from the archive tier with your provider's tools, \

@@ -21,7 +21,7 @@ use shardstore::{Branch, BranchStep, ShardMap};
 use transfer::Progress;
 
 use crate::{
-    backups::{Backups, COPIES},
+    backups::{Backups, COPIES, MARKS},
     error::{BackupError, ask},
     holds::Hold,
     layer_copy::{Download, for_each_copy},
@@ -122,6 +122,11 @@ impl Backups {
         if copying != Copying::Never {
             self.require_stored(record, &missing)?;
         }
+        // Once the seal is confirmed, the source cannot be revived, so a sample is not enough.
+        if seal.is_some() {
+            self.refuse_archived(record, &missing)?;
+            self.refuse_marked(&missing, &scratch)?;
+        }
         // An earlier attempt may have copied layers of these names from the backup of another history.
         let absent: BTreeSet<_> = missing.iter().collect();
         let present: Vec<_> = loan.copies.iter().filter(|copy| !absent.contains(copy)).copied().collect();
@@ -160,6 +165,17 @@ impl Backups {
             loan.end()?;
         }
         Ok(description)
+    }
+
+    /// Fails if one of `copies` is marked as damaged, and still is.
+    fn refuse_marked(&self, copies: &[StoredCopy], scratch: &Path) -> Result<(), BackupError> {
+        let marked = self.list::<CopyName>(MARKS)?;
+        for copy in copies.iter().filter(|copy| marked.contains_key(&copy.name)) {
+            if let Some(damage) = self.check(copy, scratch)? {
+                return Err(damage.into());
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the store lacks one of `copies`, or has it with another length. Reads only a list. Nothing else would notice

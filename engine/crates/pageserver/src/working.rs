@@ -11,6 +11,9 @@ use crate::{owner::Owner, server::Session};
 /// Well below the time that readers wait for the next part of an answer.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// No more is sent after 15 minutes. The loads may be those of other requests, while this one is stuck.
+const INTERVALS_MAX: u32 = 900;
+
 /// Sends empty parts of an answer until it is dropped, but only while layers are being loaded: a request that waits for a hung
 /// store or disk must still run into its deadline.
 pub struct Working(Option<Task<()>>);
@@ -24,7 +27,7 @@ impl Working {
 }
 
 async fn while_growing(count: Counter, interval: Duration, tell: impl Fn()) {
-    loop {
+    for _ in 0..INTERVALS_MAX {
         let before = count.get();
         driver::sleep(interval).await;
         if count.get() != before {

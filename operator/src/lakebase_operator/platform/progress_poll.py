@@ -20,6 +20,8 @@ from lakebase_operator.resources.site import Role
 
 LOOK_SECONDS = 5.0
 """How often a starting page server's metrics are read."""
+STEADY_SECONDS = 900.0
+"""A page server that starts again sooner than this after it has come up may keep crashing, so that start moves no deadline."""
 _METRICS_BYTES_MAX = 1 << 20
 """Further bytes are not read. A page server's metrics have some 20 kB."""
 _LOADS = re.compile(rb"^lakebase_pageserver_layer_loads_total (\d{1,20})\n", re.MULTILINE)
@@ -44,6 +46,7 @@ class ProgressPoll:
         self._clients = clients
         self._work: dict[str, _Work] = {}
         self._looked_at: dict[str, float] = {}
+        self._up_since: dict[str, float] = {}
 
     async def status(self, name: str) -> PageServerReport:
         """Asks a page server for its status, and notes its progress. Raises: CallFailed."""
@@ -58,18 +61,23 @@ class ProgressPoll:
                 ) is not None:
                     self.note(name, loads, now, is_start=True)
             raise
-        if report.cold_bytes:
-            self.note(name, -report.cold_bytes, time.monotonic(), is_start=False)
+        self.note_answer(name, report.cold_bytes, time.monotonic())
+        return report
+
+    def note_answer(self, name: str, cold_bytes: int, now: float) -> None:
+        """Takes what a page server that has started has yet to fetch."""
+        self._up_since.setdefault(name, now)
+        if cold_bytes:
+            self.note(name, -cold_bytes, now, is_start=False)
         else:
             self._work.pop(name, None)
-        return report
 
     def note(self, name: str, count: int, now: float, *, is_start: bool) -> None:
         """Takes a count that grows with a page server's progress. now: monotonic, in seconds."""
         work = self._work.get(name)
         if work is None or work.is_start != is_start:
-            # Only a new process starts after it has fetched layers.
-            has_fallen = work is not None and (is_start or work.has_fallen)
+            up_since = self._up_since.pop(name, None) if is_start else None
+            has_fallen = (up_since is not None and now - up_since < STEADY_SECONDS) or bool(work and work.has_fallen)
             self._work[name] = _Work(is_start, count, now, has_fallen=has_fallen)
         elif count != work.count:
             work.has_grown, work.has_fallen = count > work.count, work.has_fallen or count < work.count
@@ -79,6 +87,7 @@ class ProgressPoll:
         """Returns the progress of these page servers, and forgets all others."""
         self._work = {name: work for name, work in self._work.items() if name in names}
         self._looked_at = {name: at for name, at in self._looked_at.items() if name in names}
+        self._up_since = {name: at for name, at in self._up_since.items() if name in names}
         return {
             name: PageServerProgress(max(0, round((now - it.changed_at) * 1000)), it.has_grown and not it.has_fallen)
             for name, it in self._work.items()
