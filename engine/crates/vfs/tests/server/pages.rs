@@ -187,6 +187,9 @@ const INIT: u32 = 3;
 
 /// The path of a relation file, relative to PGDATA.
 pub fn path_of(key: &FileKey) -> PathBuf {
+    if let Some(directory) = vfs_abi::slru::directory(key) {
+        return format!("{directory}/{:04X}", key.segment).into();
+    }
     let fork = ["", "_fsm", "_vm", "_init"][key.fork as usize];
     let segment = if key.segment == 0 { String::new() } else { format!(".{}", key.segment) };
     let name = format!("{}{fork}{segment}", key.relation);
@@ -315,6 +318,10 @@ impl Server {
         let (key, block) = (&request.key, request.block);
         if let Some(versions) = self.kept.get(&(*key, block)) {
             let newest = versions.last().unwrap();
+            // A page of an SLRU has no LSN that would tell whether an older version is allowed.
+            if vfs_abi::slru::directory(key).is_some() {
+                return newest.page.clone();
+            }
             let wanted = if self.trusts_page_lsn { newest.position } else { request.horizon };
             // A neighbour may have raised the horizon of an evicted page above a change that was still in a buffer then. If a
             // later version has a change at or below the wanted position, a page server would return that later version.
