@@ -1,6 +1,7 @@
 """An old database fetches its transaction status like any page. `make bench ONLY=old` has the real size."""
 
 import hashlib
+import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +15,7 @@ from lakebase_testing.old_database import PAGE_BYTES, PARAMETERS, OldDatabase, s
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import value
 from lakebase_testing.replicas import followed
+from lakebase_testing.waiting import wait_for
 
 MIB = 1 << 20
 CACHE_BYTES = 16 * MIB
@@ -29,7 +31,7 @@ def old() -> Iterator[OldDatabase]:
 
 def digests(compute: Writer) -> dict[str, object]:
     """Reads all files of transaction status through PostgreSQL, as `pg_basebackup` does."""
-    names = [str(file.relative_to(compute.pgdata)) for file in status_files(compute.pgdata)]
+    names = [str(file.relative_to(compute.pgdata)) for file in reversed(status_files(compute.pgdata))]
     with compute.connect() as connection:
         connection.execute("checkpoint")
         return {name: value(connection, f"select md5(pg_read_binary_file('{name}'))") for name in names}
@@ -56,7 +58,7 @@ def test_transaction_status_is_fetched_on_demand(old: OldDatabase) -> None:
             old.check(connection)
             use_ids(connection, transactions=2000, multixacts=2000)
             connection.execute("checkpoint")
-        replica = cluster.start_replica(PARAMETERS)
+        replica = cluster.start_replica({**PARAMETERS, "commit_timestamp_buffers": "16"})
         assert status_disk_bytes(replica.pgdata) <= 64 * PAGE_BYTES
         with primary.connect() as connection:
             use_ids(connection, transactions=2000, multixacts=2000)
@@ -73,13 +75,22 @@ def test_transaction_status_is_fetched_on_demand(old: OldDatabase) -> None:
         cluster.export(cluster.directory / "exported")
         assert digests_on_disk(cluster.directory / "exported") == written
 
+        # A promotion reads the offset of the oldest multixact, so a replica keeps that page, or fetches it again.
+        followed(primary, replica)
+        with (replica.pgdata / "pg_multixact/offsets/0000").open("rb") as file:
+            wait_for("the first page of offsets", lambda: os.lseek(file.fileno(), 0, os.SEEK_HOLE) > 0)
         primary.process.kill()
         cluster.promote(replica)
         replica.wait_role("primary")
-        with replica.connect() as connection:
+        with replica.connect() as connection, replica.connect() as long:
             old.check(connection)
+            # The commit timestamp's page leaves PostgreSQL's buffers, and the cache turns over.
+            long.execute("begin; insert into aged values (3)")
+            use_ids(connection, transactions=16_000, multixacts=0)
+            digests(replica)
             cluster.expect_log("reads of PostgreSQL fail", "Input/output error", "WARN")
             hole = next(file for file in status_files(replica.pgdata) if file.stat().st_blocks == 0)
             first.kill()
+            long.execute("commit")
             with pytest.raises(psycopg.errors.IoError, match=str(hole.parent.name)):
                 connection.execute("select pg_read_binary_file(%s)", [str(hole)])

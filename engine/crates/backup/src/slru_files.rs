@@ -3,7 +3,7 @@
 use alloc::{collections::BTreeMap, format, string::String, vec, vec::Vec};
 use core::ops::Range;
 
-use layers::{Key, Metadata, Slru};
+use layers::{Key, KeyKind, Metadata, Slru};
 use metadata::{Counters, SLRU_PAGE_BYTES};
 use shard::SlruPages;
 
@@ -90,7 +90,7 @@ pub(crate) fn metadata_slru(slru: Slru) -> metadata::Slru {
     }
 }
 
-/// The listed pages that a start fetches at once: the newest of each SLRU, and the offset of the oldest multixact. PostgreSQL reads
+/// The listed pages that a start fetches at once: the newest of each SLRU, those of prepared transactions, and the offset of the oldest multixact. PostgreSQL reads
 /// them when it starts or is promoted (`TrimCLOG`, `TrimMultiXact`). Empty if the values are damaged, which the plan reports.
 pub fn slru_pages_of_start(metadata: &[(Key, Vec<u8>)]) -> Vec<(Slru, Range<u32>)> {
     let value_of = |key| metadata.iter().find(|value| value.0 == key);
@@ -101,13 +101,20 @@ pub fn slru_pages_of_start(metadata: &[(Key, Vec<u8>)]) -> Vec<(Slru, Range<u32>
         return Vec::new();
     };
     let mut wanted = SlruPages::default();
-    for (slru, id, before, behind) in [
+    // The page behind that of a prepared transaction may have its subtransactions.
+    let prepared = metadata.iter().filter_map(|(key, _)| match key.kind() {
+        Ok(KeyKind::Metadata(Metadata::TwoPhase(xid))) => Some(xid as u32),
+        _ => None,
+    });
+    let prepared =
+        prepared.flat_map(|xid| [Slru::TransactionStatus, Slru::CommitTimestamps].map(|slru| (slru, xid, 0, 1)));
+    for (slru, id, before, behind) in prepared.chain([
         (Slru::TransactionStatus, checkpoint.next_full_xid as u32, RECENT_PAGES, LATER_PAGES),
         (Slru::CommitTimestamps, checkpoint.next_full_xid as u32, RECENT_PAGES, LATER_PAGES),
         (Slru::MultixactOffsets, checkpoint.next_multi, RECENT_PAGES, LATER_PAGES),
         (Slru::MultixactMembers, checkpoint.next_multi_offset, RECENT_PAGES, LATER_PAGES),
         (Slru::MultixactOffsets, checkpoint.oldest_multi, 0, 0),
-    ] {
+    ]) {
         let (page, circle) = (metadata_slru(slru).page_of(id), metadata_slru(slru).page_of(u32::MAX) + 1);
         let pages = (circle + page - before..=circle + page + behind).map(|page| page % circle);
         pages.filter(|page| listed.contains(slru, *page)).for_each(|page| wanted.insert(slru, page..page + 1));
@@ -215,7 +222,9 @@ mod tests {
         listed.insert(offsets, 0..101);
         let mut values = vec![(Key::metadata(Metadata::Checkpoint), counters.to_bytes())];
         values.extend(Slru::ALL.map(|slru| (Key::slru_list(slru), listed.list(slru))));
-        let expected = vec![(xact, 0..2), (xact, 131_058..131_072), (offsets, 2..3), (offsets, 85..101)];
+        values.push((Key::metadata(Metadata::TwoPhase(110_000 * 32_768)), Vec::new()));
+        let expected =
+            vec![(xact, 0..2), (xact, 110_000..110_002), (xact, 131_058..131_072), (offsets, 2..3), (offsets, 85..101)];
         assert_eq!(expected, slru_pages_of_start(&values));
     }
 }

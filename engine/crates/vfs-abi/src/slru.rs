@@ -6,6 +6,10 @@ use crate::blocks::{FileKey, MAIN_FORK};
 
 /// The directories in PGDATA. The place of each is the number of its SLRU.
 pub const DIRECTORIES: [&str; 4] = ["pg_xact", "pg_multixact/offsets", "pg_multixact/members", "pg_commit_ts"];
+/// Numbers of SLRUs.
+pub const TRANSACTION_STATUS: u32 = 0;
+pub const MULTIXACT_OFFSETS: u32 = 1;
+pub const COMMIT_TIMESTAMPS: u32 = 3;
 /// Pages of a file (`SLRU_PAGES_PER_SEGMENT`).
 pub const FILE_PAGES: u32 = 32;
 

@@ -618,6 +618,7 @@ unsafe extern "C" fn epoll_wait(fd: c_int, events: *mut epoll_event, events_max:
         return unsafe { real::epoll_wait(fd, events, events_max, timeout) };
     };
     relations.note_replay();
+    crate::slru::prepare_promotion(server, relations);
     relations.hurries(server);
     // SAFETY: the caller's arguments.
     let result = unsafe { real::epoll_wait(fd, events, events_max, timeout) };

@@ -90,6 +90,7 @@ extern "C" fn start(argument_count: core::ffi::c_int, arguments: *const *mut cor
             skipped_replay::prepare();
             free_space::prepare();
             init_forks::prepare();
+            slru::prepare();
             mirror_session::prepare();
             server::set(server);
         }

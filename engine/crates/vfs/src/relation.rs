@@ -295,7 +295,7 @@ impl Relations {
     }
 
     /// Requests the absent blocks of a range from the agent.
-    fn ask(&self, range: Range, purpose: Purpose, signals: &Futexes<'_>) -> Result<Requested, MapFull> {
+    pub(crate) fn ask(&self, range: Range, purpose: Purpose, signals: &Futexes<'_>) -> Result<Requested, MapFull> {
         let _deferred = self.backend.defer_signals();
         let requested = self.map.request(range.file, range.first, range.end, purpose, signals)?;
         if requested.ring {

@@ -3,6 +3,7 @@
 //! Their pages have no header, and zeros in them are valid: they say that no transaction has committed. PostgreSQL reads and writes
 //! them in critical sections and under locks such as `XidGenLock`. So these calls neither pause nor wait for room, and call no
 //! function of the server that takes a lightweight lock.
+#![allow(unsafe_code, reason = "calls a function of PostgreSQL")]
 
 use crate::{
     backend::Call,
@@ -12,9 +13,46 @@ use crate::{
     report,
     server::Server,
 };
-use core::ffi::c_int;
+use core::{
+    ffi::{c_int, c_void},
+    mem::transmute,
+};
 use libc::{off_t, ssize_t};
-use vfs_abi::blocks::{BLOCK_BYTES, FileRef, WriteClaim, WriteOutcome};
+use std::sync::OnceLock;
+use vfs_abi::{
+    blocks::{BLOCK_BYTES, FileRef, Purpose, WriteClaim, WriteOutcome},
+    slru,
+};
+
+/// Multixacts on a page of `pg_multixact/offsets`.
+const OFFSETS_PER_PAGE: u32 = 2048;
+
+/// `ReadMultiXactIdRange`, which returns the oldest and the next multixact.
+type ReadRange = unsafe extern "C" fn(*mut u32, *mut u32);
+static READ_RANGE: OnceLock<Option<ReadRange>> = OnceLock::new();
+
+/// Looks up the symbol. Only the stand-in for PostgreSQL in this crate's tests lacks it.
+pub fn prepare() {
+    // SAFETY: a function of the main program, with this type in every major (multixact.h).
+    let function = |symbol| unsafe { transmute::<*mut c_void, ReadRange>(symbol) };
+    READ_RANGE.get_or_init(|| crate::trust::symbol(c"ReadMultiXactIdRange").map(function));
+}
+
+/// Before the startup process sleeps: keeps the offset of the oldest multixact in the cache, without waiting for it. A promotion
+/// reads it (`TrimMultiXact`), and the page server may have failed together with the primary.
+pub fn prepare_promotion(server: &Server, relations: &Relations) {
+    let Some(Some(read_range)) = READ_RANGE.get() else { return };
+    let (_keep, signals, (mut oldest, mut next)) = (KeepErrno::new(), Futexes(server), (0, 0));
+    // SAFETY: two writable numbers. The function takes a lightweight lock, and a process that sleeps holds none.
+    unsafe { read_range(&raw mut oldest, &raw mut next) };
+    let page = oldest / OFFSETS_PER_PAGE;
+    let key = slru::key(slru::MULTIXACT_OFFSETS, page / slru::FILE_PAGES);
+    let Some(file) = relations.map.find_file(&key, &signals) else { return };
+    let first = page % slru::FILE_PAGES;
+    relations.map.mark_read(file, first, first + 1);
+    // Ignore a full map here: the promotion's own read reports it.
+    let _asked = relations.ask(Range { file, first, end: first + 1 }, Purpose::Prefetch, &signals);
+}
 
 fn fail(errno: c_int) -> ssize_t {
     set_errno(errno);
@@ -73,6 +111,10 @@ pub fn write(
     let _keep = KeepErrno::new();
     let outcome = if result != BLOCK_BYTES as ssize_t {
         WriteOutcome::NotWritten
+    } else if matches!(map.key_of(file.slot).relation, slru::TRANSACTION_STATUS | slru::COMMIT_TIMESTAMPS) {
+        // A commit or abort reads the page of its transaction, and can neither fail nor be cancelled then. It must not need a page
+        // server.
+        WriteOutcome::Pinned
     } else if is_new(bytes_at) {
         WriteOutcome::Unlogged
     } else {
@@ -85,7 +127,7 @@ pub fn write(
     result
 }
 
-/// Whether the page service may lack this page. PostgreSQL creates some pages without WAL: empty ones (`ActivateCommitTs`), and
+/// Whether the page service may lack this page. PostgreSQL creates pages of offsets without WAL: empty ones, and
 /// those with only a first offset of four bytes (`TrimMultiXact`). Every other entry comes from a record.
 fn is_new(bytes_at: BytesAt<'_>) -> bool {
     bytes_at(4) == [0; 8] && (8..BLOCK_BYTES).step_by(8).all(|at| bytes_at(at) == [0; 8])

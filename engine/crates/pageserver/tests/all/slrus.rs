@@ -53,7 +53,8 @@ fn pages_are_listed_across_truncations_and_the_wraparound() {
     states.push((create(&mut world, 0..2), vec![0..2, old.clone()]));
     world.freeze();
     states.push((create(&mut world, 32..35), vec![0..2, 32..35, old]));
-    states.push((write(&mut world, 0x10, 1), vec![0..2, 32..35]));
+    // As in PostgreSQL, the last file stays a little longer: the numbers of its other pages reach beyond the wraparound.
+    states.push((write(&mut world, 0x10, 1), vec![0..2, 32..35, LAST..LAST + 1]));
     world.freeze();
     write(&mut world, 0x10, 33);
     states.push((create(&mut world, 36..37), vec![32..35, 36..37]));
