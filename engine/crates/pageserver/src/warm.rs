@@ -20,8 +20,8 @@ const PROBES: usize = 8;
 /// with the size of the shard.
 const HEIR_PATIENCE: Duration = Duration::from_secs(10);
 
-/// `FirstNormalObjectId` (`access/transam.h`): files with lower numbers are catalogs.
-const FIRST_USER_RELATION: u32 = 16_384;
+/// `FirstGenbkiObjectId` (`access/transam.h`): files with lower numbers are system catalogs and their indexes.
+const CATALOG_NUMBERS_END: u32 = 10_000;
 
 /// Blocks of catalogs that a shard fetches ahead: enough for four new databases.
 const CATALOG_BLOCKS_MAX: u64 = 4096;
@@ -124,10 +124,11 @@ async fn check_objects(owner: &Owner) {
 async fn fetch_catalogs(owner: &Owner) {
     let lsn = owner.lookup.attached_at();
     let mut stripes: Vec<_> =
-        owner.intake.ingest().sizes().filter(|(of, _)| of.relation.relation < FIRST_USER_RELATION).collect();
+        owner.intake.ingest().sizes().filter(|(of, _)| of.relation.relation < CATALOG_NUMBERS_END).collect();
     stripes.sort_by_key(|(_, size)| size.length);
     let mut blocks_left = CATALOG_BLOCKS_MAX.min(owner.process.config.block_cache_bytes / 4 / PAGE_BYTES as u64);
-    let wanted = stripes.into_iter().filter(|(_, size)| size.length > 0).map_while(|(of, size)| {
+    // Most files of one block are indexes of empty catalogs, which few sessions read. Each would cost the index of a layer.
+    let wanted = stripes.into_iter().filter(|(_, size)| size.length > 1).map_while(|(of, size)| {
         blocks_left = blocks_left.checked_sub(size.length.into())?;
         let first = of.stripe * owner.striping.stripe_blocks;
         let keys = (0..size.length).map(|number| owner.striping.block(of.relation, of.fork, first + number));
