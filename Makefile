@@ -136,10 +136,10 @@ E2E_CI := test_chart.py test_install.py \
 e2e-ci: build ## The scenarios that every change has to pass, on one lakebase: install, failover, drain, partition, cold start, features, chart
 	@LAKEBASE_E2E_SHARED=1 LAKEBASE_DOCKER_BUILD="$${LAKEBASE_DOCKER_BUILD:-} --build-arg ONLY_17=1" scripts/e2e $(addprefix tests/e2e/,$(E2E_CI))
 
-sim: ## Simulation: SEEDS=n runs n seeds from FIRST=m on, SEED=x replays one exactly; WORLD=log, pages or stream for one world only; PROFILE=release for many; UPLOADS=1 counts the uploads of 1 and 10 TB instead
+sim: ## Simulation: SEEDS=n runs n seeds from FIRST=m on, SEED=x replays one exactly; WORLD=log, pages or stream for one world only; PROFILE=release for many; UPLOADS=1 counts the uploads of 1 and 10 TB instead, and LAYER_MAP=1 measures the layer map up to 100 TB
 	@# Build with --workspace. On its own the crate would get different features, and all dependencies would be rebuilt.
 	$(ENGINE) $(CARGO) build --profile $(PROFILE) --workspace --bin sim
-	$(ENGINE) "$${CARGO_TARGET_DIR:-target}/$(PROFILE:dev=debug)/sim" $(if $(UPLOADS),--uploads,$(if $(WORLD),--world $(WORLD)) $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),1000) --first $(or $(FIRST),1)))
+	$(ENGINE) "$${CARGO_TARGET_DIR:-target}/$(PROFILE:dev=debug)/sim" $(or $(if $(UPLOADS),--uploads),$(if $(LAYER_MAP),--layer-map),$(if $(WORLD),--world $(WORLD)) $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),1000) --first $(or $(FIRST),1)))
 
 fuzz: ## Fuzz every decoder: FUZZ_SECONDS for each target
 	@scripts/fuzz $(or $(FUZZ_SECONDS),30)

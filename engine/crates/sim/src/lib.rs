@@ -10,6 +10,7 @@ mod disk;
 mod event;
 mod faults;
 mod follower;
+pub mod large_shard;
 mod network;
 mod operator;
 mod outcome;

@@ -4,15 +4,17 @@ use std::{
     fmt::Debug,
     process::ExitCode,
     sync::atomic::{AtomicU64, Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use clap::{Parser, ValueEnum};
 use layers::Limits;
-use sim::{Counts, Outcome, Rules, pages::Cases, stream, uploads::Load};
+use sim::{Counts, Outcome, Rules, large_shard::LargeShard, pages::Cases, stream, uploads::Load};
 
 /// This many seeds of the page side have to reach each of its cases.
 const SEEDS_FOR_ALL_CASES: u64 = 2000;
+/// The time of a read's plan is the mean of so many.
+const READS: u32 = 1000;
 
 /// Plays the log, the page side and the stream of a lakebase over simulated disks, networks, clocks and object storage with faults.
 #[derive(Parser)]
@@ -42,6 +44,9 @@ struct Arguments {
     /// Instead of playing seeds, count what scattered writes to 1 and 10 TB upload. Takes some minutes.
     #[arg(long, exclusive = true)]
     uploads: bool,
+    /// Instead of playing seeds, measure the layer map of a shard of 1, 10 and 100 TB. Takes 8 GB of memory.
+    #[arg(long, exclusive = true)]
+    layer_map: bool,
     /// Threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: u64,
@@ -80,6 +85,10 @@ fn main() -> ExitCode {
         print_uploads();
         return ExitCode::SUCCESS;
     }
+    if arguments.layer_map {
+        print_layer_maps();
+        return ExitCode::SUCCESS;
+    }
     let plays = |world| arguments.world.is_none_or(|named| named == world);
     let mut passed = 0;
     if plays(WorldName::Log) {
@@ -108,6 +117,48 @@ fn main() -> ExitCode {
         println!("{passed} passed, 0 failed");
     }
     ExitCode::SUCCESS
+}
+
+/// Prints what one shard's layer map costs. A backup, and a branch with one shard, have the map of all the data.
+fn print_layer_maps() {
+    let resident_bytes = || {
+        let status = std::fs::read_to_string("/proc/self/status").expect("Linux has this file");
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB")?.trim().parse().ok());
+        1024.0 * kib.unwrap_or(f64::NAN)
+    };
+    // All are built before any is used, so that none grows into memory that another has freed.
+    let shards = [(1, 4), (10, 64), (100, 64), (1, 1), (10, 1), (100, 1)].map(|(terabytes, shards): (u64, u64)| {
+        let before = resident_bytes();
+        let shard = LargeShard::new(terabytes * 1_000_000_000_000 / shards);
+        (terabytes, shards, shard, resident_bytes() - before)
+    });
+    println!(
+        "| data | shards | layers of each | memory | manifest | encoding it | an edit | planning a compaction | a read |"
+    );
+    for (terabytes, shards, mut shard, memory_bytes) in shards {
+        let manifest = shard
+            .manifest_bytes()
+            .map_or_else(|error| error.to_string(), |bytes| format!("{:.1} MB", bytes as f64 / 1e6));
+        println!(
+            "| {terabytes} TB | {shards} | {} | {:.0} MB | {manifest} | {:.1?} | {:.1?} | {:.1?} | {:.1?} |",
+            shard.layer_count(),
+            memory_bytes / 1e6,
+            least_time(|| shard.manifest_bytes()),
+            least_time(|| shard.edit()),
+            least_time(|| shard.plan_compaction()),
+            least_time(|| shard.plan_reads(READS)) / READS,
+        );
+    }
+}
+
+/// The shortest of three runs, which is the one that other processes have disturbed least.
+fn least_time<T>(mut work: impl FnMut() -> T) -> Duration {
+    let once = |_| {
+        let began = Instant::now();
+        std::hint::black_box(work());
+        began.elapsed()
+    };
+    (0..3).map(once).min().unwrap_or_default()
 }
 
 /// Prints the rows of the table in `docs/internals/scaling.md`.

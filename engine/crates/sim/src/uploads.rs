@@ -13,9 +13,9 @@ use layers::{
 use pgtypes::Lsn;
 
 /// The default of a page server's `layer_bytes_target`.
-const LAYER_BYTES: u64 = 128 << 20;
+pub(crate) const LAYER_BYTES: u64 = 128 << 20;
 /// Pages do not compress.
-const PAGE_BYTES: u64 = 8192;
+pub(crate) const PAGE_BYTES: u64 = 8192;
 /// A record of pgbench in a layer file, with its share of the index.
 const RECORD_BYTES: u64 = 60;
 const EMPTY_LAYER_BYTES: u64 = 232;
@@ -163,7 +163,7 @@ fn hashes(keys: KeyRange) -> u64 {
 }
 
 /// Cuts `keys` into `count` equal parts.
-fn divide(keys: KeyRange, count: u64) -> Vec<KeyRange> {
+pub(crate) fn divide(keys: KeyRange, count: u64) -> Vec<KeyRange> {
     let bound = |number: u64| Key::first_of_hash(keys.begin.hash() + (hashes(keys) * number / count) as u32);
     (0..count).map(|number| KeyRange { begin: bound(number), end: bound(number + 1) }).collect()
 }
