@@ -33,6 +33,7 @@ from bench import (
     sleep,
     sleeping_branches,
     standby,
+    terabyte,
     undo,
     upgrade,
     warm_again,
@@ -81,6 +82,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
     "scale": (("scale",), scale.measure),
     "relations": (("relations",), relations.measure),
+    "terabyte": (("terabyte",), terabyte.measure),
     "writer_changes": (("P13", "P13-max", "P13-planned", "P13-planned-max"), writer_changes.measure),
     "page_server_lost": (("P13-page-server",), writer_changes.measure_page_server),
     "operator_load": (
@@ -119,6 +121,7 @@ LONG: Sequence[str] = (
         "bulk_load",
         "relations",
         "scale",
+        "terabyte",
         "rig_check",
         *deployed.RUNS,
     )

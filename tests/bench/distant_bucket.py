@@ -19,7 +19,7 @@ from lakebase_testing.ports import free_port
 from lakebase_testing.s3 import SCRIPT
 
 ROUND_TRIP_SECONDS = 0.08
-_BUCKET = "lakebase"
+BUCKET = "lakebase"
 # docs/formats/stream.md
 _MAGIC = b"LBSTREAM"
 _COMPLETE_OFFSET = 104
@@ -44,7 +44,7 @@ class Link:
     def __init__(self, server: Service, directory: Path) -> None:
         self._server = server
         self.directory = directory
-        self.url = f"s3://{_BUCKET}/{directory.name}"
+        self.url = f"s3://{BUCKET}/{directory.name}"
         self.endpoint = ""
         self.exchanges: list[Exchange] = []
 
@@ -81,6 +81,15 @@ class DistantBucket:
 @contextmanager
 def distant_bucket() -> Generator[DistantBucket]:
     """Runs the server during the block. Lakebases that start meanwhile have its keys for their backups."""
+    with s3_server() as (port, objects, _), ExitStack() as stack:
+        yield DistantBucket(f"127.0.0.1:{port}", objects, stack)
+
+
+@contextmanager
+def s3_server() -> Generator[tuple[int, Path, dict[str, str]]]:
+    """Runs a server without delays during the block; yields its port, the directory of `BUCKET`, and the variables with its
+    keys. Lakebases that start meanwhile have those keys for their backups.
+    """
     directory, port = scratch("s3"), free_port()
     settings = os.environ | {"LAKEBASE_S3_PORT": str(port), "LAKEBASE_S3_FRONT": "none"}
     with ExitStack() as stack:
@@ -88,9 +97,9 @@ def distant_bucket() -> Generator[DistantBucket]:
         stack.callback(subprocess.run, [SCRIPT, "stop", directory], check=True)
         exports = subprocess.check_output([SCRIPT, "start", directory], env=settings, text=True)
         variables = dict(line.removeprefix("export ").split("=", 1) for line in exports.splitlines())
-        keys = ("AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
-        stack.enter_context(patch.dict(os.environ, {f"{KEYS_PREFIX}{name}": variables[name] for name in keys}))
-        yield DistantBucket(f"127.0.0.1:{port}", directory / "objects" / _BUCKET, stack)
+        keys = {name: variables[name] for name in ("AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")}
+        stack.enter_context(patch.dict(os.environ, {f"{KEYS_PREFIX}{name}": key for name, key in keys.items()}))
+        yield port, directory / "objects" / BUCKET, keys
 
 
 def _complete_at(request: Request) -> float:

@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import subprocess
 import tempfile
 import threading
 import time
@@ -12,8 +11,8 @@ from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
+from bench.peaks import disk_mib
 from bench.report import Row, compare, fact
 from bench.servers import pgbench
 from bench.settling import wait_idle_page_server
@@ -141,7 +140,7 @@ def _figures(gb: float) -> Figures:
             return initialise("p")
 
         load, keys = initialise("dtgv"), [add_keys() / gb for _ in range(ROUNDS)]
-        layers_mib = sum(_mib(path) for path in (lakebase.directory.root / "objects").glob("*/*/shards"))
+        layers_mib = sum(disk_mib(path) for path in (lakebase.directory.root / "objects").glob("*/*/shards"))
         before = _fetched_and_served(lakebase)
         tpcb = ("--no-vacuum", "--protocol=prepared", "--client=16", "--jobs=2", "--time=20")
         transactions = [1000 / pgbench(dsn, *tpcb).tps for _ in range(ROUNDS)]
@@ -188,7 +187,7 @@ def _peak_disks(lakebase: LocalLakebase) -> Generator[Counter[str]]:
     def watch() -> None:
         while not ended.wait(5):
             for role, path in places:
-                peaks[role] = max(peaks[role], _mib(path))
+                peaks[role] = max(peaks[role], disk_mib(path))
 
     with ThreadPoolExecutor(1) as pool:
         watching = pool.submit(watch)
@@ -198,13 +197,6 @@ def _peak_disks(lakebase: LocalLakebase) -> Generator[Counter[str]]:
             ended.set()
         watching.result()
     assert all(peaks[role] for role, _ in places), f"a volume was not found: {peaks}"
-
-
-def _mib(directory: Path) -> int:
-    """Returns the disk space of a directory without the temporary files of queries; 0 if it does not exist."""
-    # Files come and go meanwhile, which `du` reports as errors.
-    said = subprocess.run(["du", "-sm", "--exclude=pgsql_tmp", directory], capture_output=True, text=True, check=False)
-    return int(said.stdout.split()[0]) if said.stdout else 0
 
 
 def _kill(lakebase: LocalLakebase, replicas: int) -> float:
