@@ -14,6 +14,7 @@ import pytest
 
 from lakebase_operator.api.stream import LOGINS_MATCH, STREAMING
 from lakebase_operator.naming import page_server, safekeeper
+from lakebase_operator.plan.operations.reshard.status import SHARDS_FIT
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.local import NAME, LocalLakebase, load, superuser_dsn
 from lakebase_testing.monitoring import Expression, filled_in, of_alerts, of_dashboard, selectors
@@ -89,8 +90,8 @@ def test_an_alert_uses_existing_metrics_and_is_silent_in_a_healthy_lakebase(
     """
     for selector in selectors(promql_parser.parse(expression.text)):
         # A series is missing for a moment when its member answers a second late.
-        # Only a standby has the condition about logins. All conditions are exported alike.
-        text = selector.prettify().replace(LOGINS_MATCH, STREAMING)
+        # Only a standby has the condition about logins, and only a large shard that about its size. All are exported alike.
+        text = selector.prettify().replace(LOGINS_MATCH, STREAMING).replace(SHARDS_FIT, STREAMING)
         wait_for(text, lambda text=text: bool(prometheus.ask(text)))
 
     wait_for(f"the end of {expression.name}", lambda: not prometheus.ask(expression.text))

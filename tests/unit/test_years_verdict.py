@@ -7,22 +7,20 @@ import pytest
 from years.verdict import trends
 
 MIB = 1 << 20
+CASES: list[tuple[str, Callable[[int], float], bool]] = [
+    ("bytes control", lambda number: 20_000 + 20 * number, True),
+    ("files known", lambda number: number // 100, True),
+    ("descriptors of operator", lambda number: 40 + number // 100, True),
+    ("memory of operator", lambda number: 60 * MIB + 8192 * number, True),
+    ("series of operator", lambda number: 500 + number // 100, True),
+    ("seconds of a wake", lambda number: 0.5 + number / 1000, True),
+    ("files known", lambda number: min(number, 256), False),
+    ("files layers", lambda number: 10 + number % 40, False),
+    ("memory of operator", lambda number: 900 * MIB if number == 1999 else 60 * MIB, False),
+]
 
 
-@pytest.mark.parametrize(
-    ("gauge", "value", "has_grown"),
-    [
-        ("bytes control", lambda number: 20_000 + 20 * number, True),
-        ("files known", lambda number: number // 100, True),
-        ("descriptors of operator", lambda number: 40 + number // 100, True),
-        ("memory of operator", lambda number: 60 * MIB + 8192 * number, True),
-        ("series of operator", lambda number: 500 + number // 100, True),
-        ("seconds of a wake", lambda number: 0.5 + number / 1000, True),
-        ("files known", lambda number: min(number, 256), False),
-        ("files layers", lambda number: 10 + number % 40, False),
-        ("memory of operator", lambda number: 900 * MIB if number == 1999 else 60 * MIB, False),
-    ],
-)
+@pytest.mark.parametrize(("gauge", "value", "has_grown"), CASES)
 def test_steady_growth_fails_and_bounded_growth_passes(
     gauge: str, value: Callable[[int], float], has_grown: bool
 ) -> None:

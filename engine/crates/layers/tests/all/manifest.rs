@@ -129,10 +129,10 @@ fn another_version_is_refused() {
     let mut bytes = FIXTURE.to_vec();
     bytes[8..10].copy_from_slice(&(MANIFEST_VERSION + 1).to_le_bytes());
     let error = Manifest::decode(&bytes).unwrap_err();
-    assert_eq!(ManifestError::UnknownVersion { found: 5 }, error);
-    assert!(error.to_string().contains("use a version of lakebase that reads format 5"), "{error}");
+    assert_eq!(ManifestError::UnknownVersion { found: 6 }, error);
+    assert!(error.to_string().contains("use a version of lakebase that reads format 6"), "{error}");
     // A manifest of another version may be shorter than one of version 1.
-    assert_eq!(Err(ManifestError::UnknownVersion { found: 5 }), Manifest::decode(&bytes[..10]));
+    assert_eq!(Err(ManifestError::UnknownVersion { found: 6 }), Manifest::decode(&bytes[..10]));
 }
 
 /// Overwrites bytes of the fixture and corrects the checksum, as a faulty program might write them.

@@ -9,6 +9,7 @@ from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.operations.reshard.phases import failure
 
+SHARDS_FIT = "ShardsFit"
 OUTGROWS = "ShardOutgrowsMemory"
 WARN_SHARE = 0.85
 """The status warns when a shard's indexes need this share of their memory. A split by size begins earlier."""
@@ -56,7 +57,7 @@ def _shards_fit(draft: Draft, _log: Log) -> list[Condition]:
     )
     if known is None:
         draft.event(OUTGROWS, text, warning=True)
-    return [Condition.of("ShardsFit", False, OUTGROWS, text)]
+    return [Condition.of(SHARDS_FIT, False, OUTGROWS, text)]
 
 
 def _advice(draft: Draft) -> str:
