@@ -75,6 +75,14 @@ mod tests {
     /// Regression: a safekeeper grew by 16 MiB with every other segment that it archived.
     #[test]
     fn freed_segment_buffers_take_no_memory() {
+        // In a process of its own: the allocator would reuse what other tests have freed, and they would reuse the address.
+        const IS_ALONE: &str = "WAL_MEMORY_TEST_IS_ALONE";
+        if std::env::var_os(IS_ALONE).is_none() {
+            let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
+            alone.args(["--exact", "wal_memory::tests::freed_segment_buffers_take_no_memory"]).env(IS_ALONE, "1");
+            let output = String::from_utf8(alone.output().unwrap().stdout).unwrap();
+            return assert!(output.contains("1 passed"), "{output}");
+        }
         return_segment_buffers();
         for _ in 0..3 {
             let segment = std::hint::black_box(vec![1u8; 16 << 20]);
