@@ -178,7 +178,8 @@ def test_sound_backup_is_verified_by_a_secluded_postgres(imported: Site, directo
 
     report = site.report(site.verification(*parameters, sql=sql, is_privileged=False))
 
-    assert set(report) == {"number", "newest_commit", "relations", "layers", "took_ms", "warning"}
+    extent = {"scope", "layer_bytes", "table_bytes", "resume"}
+    assert set(report) == {"number", "newest_commit", "relations", "layers", "took_ms", "warning"} | extent
     # Regression: this index failed every verification, since amcheck runs its function without the search path.
     assert "(people_key_idx) was not compared with its table" in str(report["warning"])
     assert "function norm(text) does not exist" in str(report["warning"])
