@@ -266,7 +266,9 @@ def test_a_released_lakebase_gets_lists_of_lengths_and_is_then_refused_by_its_re
         lakebase.command("down")
 
         start(lakebase, checkout())
+        # The shard checks its size when it has written a layer, and the lists are in the next one.
         write_table(lakebase, 1)
+        write_table(lakebase, 2)
         lakebase.command("down")
         assert 5 in manifest_formats(lakebase)
 
@@ -277,7 +279,7 @@ def test_a_released_lakebase_gets_lists_of_lengths_and_is_then_refused_by_its_re
         assert before - objects(lakebase) == set()
 
         start(lakebase, checkout())
-        assert_whole(lakebase, tables=2)
+        assert_whole(lakebase, tables=3)
 
 
 @pytest.mark.parametrize("commit", ["bc584d94", "85773778"])
