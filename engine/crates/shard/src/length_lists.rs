@@ -106,8 +106,8 @@ pub(crate) fn rebuild_list<'a>(
     Ok(list?.map_or(Rebuilt::Absent, |lengths| Rebuilt::Bytes(image_of(lengths))))
 }
 
-/// Collects the changes of lengths that are stored at one position, and makes the lists' records of them. Whoever stores a length in
-/// a shard with lists has to store its record, too.
+/// Collects the changes of lengths that are stored at one position, and makes the lists' records of them. In a shard with lists,
+/// ingest and the bridge of an upgrade store these records together with the lengths.
 #[derive(Debug, Default)]
 pub struct ListRecords(BTreeMap<ListPart, Vec<u8>>);
 
