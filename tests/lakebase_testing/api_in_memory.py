@@ -224,10 +224,15 @@ def _requested_disk(pod: Object) -> Fraction:
 
 
 def _has(found: Object, fields: str) -> bool:
-    """Whether it has `PART.NAME=VALUE`, such as `spec.unschedulable=true`."""
-    path, _, value = fields.partition("=")
-    part, _, name = path.partition(".")
-    return not fields or str(cast("Object", found.get(part) or {}).get(name, False)).lower() == value
+    """Whether it has each `NAME=VALUE` or `PART.NAME=VALUE` of a field selector, such as `spec.unschedulable=true`."""
+
+    def has(field: str) -> bool:
+        path, _, value = field.partition("=")
+        part, _, name = path.rpartition(".")
+        holder = cast("Object", found.get(part) or {}) if part else found
+        return str(holder.get(name, False)).lower() == value.lower()
+
+    return not fields or all(map(has, fields.split(",")))
 
 
 def _entries(found: Object) -> list[Object]:

@@ -2,16 +2,20 @@
 
 import asyncio
 import tomllib
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from lakebase_operator.plan.model import Result
+from lakebase_operator.api.backup import Backup
+from lakebase_operator.plan.model import EnsureMember, ObservedMember, Result
+from lakebase_operator.plan.operations.backup.step_types import ProofJob
 from lakebase_testing.api_in_memory import ApiInMemory
-from lakebase_testing.operator_scene import SHOP, certified, first_objects, scene
+from lakebase_testing.operator_scene import LONG_AGO, SHOP, certified, first_objects, scene
 
 _MIB = 1 << 20
+POD = f"{SHOP}/pods/demo-1"
 CACHE = {"cache": {"size": "1Gi"}}
 LOGICAL = {"parameters": {"WAL_level": "logical"}}
 
@@ -34,7 +38,7 @@ def made(store: ApiInMemory, **spec: Any) -> tuple[Any, dict[str, object]]:  # P
 
     certified(store, "demo-1")
     budgets = tomllib.loads(asyncio.run(make()))
-    return store.objects[f"{SHOP}/pods/demo-1"]["spec"], budgets
+    return store.objects[POD]["spec"], budgets
 
 
 @pytest.mark.parametrize(
@@ -68,11 +72,88 @@ def test_claim_has_the_sum_and_no_share_of_the_node(store: ApiInMemory) -> None:
     assert "ephemeral-storage" not in str(pod["containers"])
 
 
-def test_pod_requests_only_its_cache_under_a_smaller_limit(store: ApiInMemory) -> None:
-    """A manifest that a LimitRange has admitted so far must still get its computes."""
+@pytest.mark.parametrize(("compute", "requested"), [(CACHE, "1Gi"), ({}, "2Gi")])
+def test_pod_requests_its_cache_or_the_limit_under_a_smaller_limit(
+    store: ApiInMemory, compute: dict[str, object], requested: str
+) -> None:
+    """Regression: a LimitRange below the default cache of 10Gi stopped all computes."""
     store.disk_limit = "2Gi"
 
-    pod, _ = made(store, compute=CACHE)
+    pod, _ = made(store, compute=compute)
 
-    assert pod["containers"][0]["resources"]["requests"]["ephemeral-storage"] == "1Gi"
+    assert requested_disk(pod) == requested
     assert "limits.ephemeral-storage" in str(pod["containers"][0]["env"])
+
+
+def requested_disk(pod: Any) -> str:
+    """What the spec of a pod requests of its node's disk."""
+    return pod["containers"][0]["resources"]["requests"]["ephemeral-storage"]
+
+
+def test_verification_requests_no_more_than_the_limit(store: ApiInMemory) -> None:
+    """Regression: its 4Gi were refused, and no field changes them."""
+    store.disk_limit, backup = "2Gi", {"to": {"url": "s3://other"}}
+
+    async def verify() -> Result:
+        async with scene(store, backup=backup) as found:
+            return await found.carry_out(ProofJob(Backup.model_validate(backup), "c", "first"))
+
+    assert asyncio.run(verify()) is Result.DONE
+    assert requested_disk(store.objects[f"{SHOP}/pods/demo-proof"]["spec"]) == "2Gi"
+
+
+def seen(store: ApiInMemory, **spec: Any) -> ObservedMember:
+    """The compute, as an operator sees it with this manifest."""
+
+    async def observe() -> ObservedMember:
+        async with scene(store, **spec) as found:
+            return (await found.observed()).members["demo-1"]
+
+    return asyncio.run(observe())
+
+
+def test_pod_that_no_node_has_room_for_is_made_again_with_its_cache_alone(store: ApiInMemory) -> None:
+    """Once only: a cache that fits nowhere must not make a pod again and again."""
+    made(store, compute={}, postgres=LOGICAL)
+    why = "0/3 nodes are available: 3 Insufficient ephemeral-storage."
+    waits = {"type": "PodScheduled", "status": "False", "message": why, "lastTransitionTime": LONG_AGO}
+
+    def lacks_disk() -> bool:
+        store.write(POD, {"metadata": {}, "status": {"phase": "Pending", "conditions": [waits]}})
+        return seen(store, compute={}, postgres=LOGICAL).lacks_node_disk
+
+    async def make_again() -> None:
+        async with scene(store, compute={}, postgres=LOGICAL) as found:
+            await found.observed()
+            smaller = replace(found.making("demo-1").manifest, more_disk_bytes=0)
+            assert await found.carry_out(EnsureMember(smaller, replaces_waiting_pod=True)) is Result.DONE
+
+    assert (requested_disk(store.objects[POD]["spec"]), lacks_disk()) == ("19Gi", True)
+    asyncio.run(make_again())
+    assert (requested_disk(store.objects[POD]["spec"]), lacks_disk()) == ("10Gi", False)
+
+
+ALONE = {"replicas": 0, **CACHE, "resources": {"requests": {"cpu": 1, "memory": "2Gi"}}}
+
+
+@pytest.mark.parametrize(
+    ("changes", "needs_room"),
+    [
+        ({}, False),
+        ({"postgres": {"image": "engine:new", "parameters": {"max_connections": "20"}}}, False),
+        ({"compute": {**ALONE, "cache": {"size": "512Mi"}, "resources": {"requests": {"memory": "1Gi"}}}}, False),
+        ({"compute": {**ALONE, "cache": {"size": "900Gi"}}}, True),
+        ({"compute": {**ALONE, "cache": {"size": "1Gi", "storageClass": "none"}}}, True),
+        ({"compute": {**ALONE, "resources": {"limits": {"memory": "900Gi"}}}}, True),
+        ({"compute": {**ALONE, "resources": {}, "autoscale": {"cpu": {"min": 64, "max": 96}}}}, True),
+        ({"postgres": LOGICAL}, True),
+        ({"overlay": {"compute": {"spec": {"nodeSelector": {"pool": "none"}}}}}, True),
+    ],
+)
+def test_next_pod_needs_other_room_if_it_asks_for_more(
+    store: ApiInMemory, changes: dict[str, object], needs_room: bool
+) -> None:
+    """Otherwise it fits where the present one runs."""
+    made(store, compute=ALONE)
+
+    assert seen(store, **{"compute": ALONE, **changes}).needs_other_room is needs_room

@@ -93,6 +93,28 @@ def test_status_and_event_quote_the_kubelet(store: ApiInMemory, status: Object, 
     assert (second.events, later.status.crashes) == ((), None)
 
 
+@pytest.mark.parametrize("phase", ["Succeeded", "Running"])
+def test_eviction_that_only_the_kubelets_event_names_is_quoted(store: ApiInMemory, phase: str) -> None:
+    """Regression: an agent that stops in good order leaves a pod that has `Succeeded`, without a reason or before it has one."""
+    status = {**ended({**STOPPED}, is_evicted=False), "phase": phase}
+
+    def record(name: str, reason: str, uid: object) -> None:
+        said = {"reason": reason, "message": f"{EVICTED.removeprefix('Evicted: ')} ", "involvedObject": {"uid": uid}}
+        store.write(f"{SHOP}/events/{name}", {"kind": "Event", "metadata": {"name": name}, **said})
+
+    observe(store, status)
+    uid = cast("Object", store.objects[f"{SHOP}/pods/demo-1"]["metadata"])["uid"]
+    record("stop", "Killing", uid)
+    record("earlier", "Evicted", "an earlier pod of that name")
+    assert observe(store, status).killed_for == ""
+    record("eviction", "Evicted", uid)
+
+    first, _, _ = plans(observe(store, status))
+
+    assert [(it.reason, it.message) for it in first.events] == [("PodKilled", f"demo-1: {EVICTED}")]
+    assert [it.message for it in first.status.crashes or ()] == [EVICTED]
+
+
 def test_a_pod_that_was_deleted_by_force_is_no_dead_machine(store: ApiInMemory) -> None:
     """The drill deletes one itself."""
     first, _, _ = plans(observe(store, None))

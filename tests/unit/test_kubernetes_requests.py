@@ -7,6 +7,7 @@ from typing import cast
 import pytest
 
 from lakebase_operator.plan.model import ObservedMember, ResizeMember, ResizeState, Result
+from lakebase_operator.plan.operations.sizes.resizes import next_request
 from lakebase_operator.plan.operations.sizes.step_types import ObservedRequests, SetRequests, Size
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory
@@ -31,10 +32,11 @@ def specified(store: ApiInMemory) -> dict[str, dict[str, str]]:
     return cast("dict[str, dict[str, str]]", container["resources"])
 
 
-def report(store: ApiInMemory, resources: object, pending: str = "") -> None:
+def report(store: ApiInMemory, resources: object, pending: str = "", generation: int = 1) -> None:
     """Writes the pod's status, as its node does."""
     container = {"name": "compute", "state": {"running": {"startedAt": LONG_AGO}}, "resources": deepcopy(resources)}
-    conditions = [{"type": "PodResizePending", "status": "True", "reason": pending}] if pending else []
+    said = {"type": "PodResizePending", "status": "True", "reason": pending, "observedGeneration": generation}
+    conditions = [said] if pending else []
     status = {"phase": "Running", "containerStatuses": [container], "conditions": conditions}
     store.write(POD, {"metadata": {}, "status": status})
 
@@ -102,7 +104,44 @@ def test_refusal_is_reported_and_restarts_nothing(store: ApiInMemory, code: int,
 
     assert is_current(member)
     assert member.requests is not None
-    assert (member.requests.asked, member.requests.refused, word in member.requests.refusal) == (LEAST, LARGE, True)
+    assert (member.requests.asked, member.requests.refused, word in member.requests.refusal) == (LEAST, {LARGE}, True)
+
+
+@pytest.mark.parametrize(
+    ("room", "by_quota", "granted"),
+    [
+        (Size(9000, 1 << 30), True, Size(3999, 1 << 30)),
+        (Size(3500, 1 << 40), False, Size(2828, 8 << 30)),
+        (Size(3500, 5 << 30), False, Size(2828, 4 << 30)),
+        (LEAST, False, LEAST),
+    ],
+)
+def test_compute_gets_as_much_of_a_size_as_there_is_room_for(
+    store: ApiInMemory, room: Size, by_quota: bool, granted: Size
+) -> None:
+    """Regression: a primary that needed 4 CPUs kept 250m on a node with 3.5 free, and under a quota on memory alone."""
+    start(store, ranges())
+    wanted, store.refusal = Size(3999, 8 << 30), {"code": 403, "message": "exceeded quota"}
+
+    async def grow() -> ObservedRequests:
+        async with scene(store, compute=ranges()) as found:
+            given = deepcopy(specified(store))
+            for generation in range(1, 30):
+                member = (await found.observed()).members[NAME]
+                assert member.requests is not None
+                if (size := next_request(wanted, member.requests)) == member.requests.asked:
+                    return member.requests
+                fits = size.cpu <= room.cpu and size.memory <= room.memory
+                store.refused = f"{POD}/resize" if by_quota and not fits else ""
+                assert await found.carry_out(SetRequests(NAME, member.instance, size)) is Result.DONE
+                given = deepcopy(specified(store)) if fits else given
+                report(store, given, "" if fits or by_quota else "Deferred", generation)
+                found.platform.parts.writer.objects.put(store.objects[POD])
+        raise AssertionError("the requests do not come to rest")
+
+    found = asyncio.run(grow())
+
+    assert (found.granted, bool(found.refusal), bool(found.no_room)) == (granted, by_quota, not by_quota)
 
 
 @pytest.mark.parametrize(("most", "kept"), [(8, "2"), (1, "1")])

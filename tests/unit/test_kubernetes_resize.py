@@ -1,7 +1,9 @@
 """A compute's pod is resized in place, against an in-memory API server. Each scene is a new operator, which remembers nothing."""
 
 import asyncio
+import json
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from typing import cast
 
 import pytest
@@ -122,14 +124,26 @@ def test_refusal_is_remembered_until_another_size_is_declared(store: ApiInMemory
 
 
 @pytest.mark.parametrize(
-    ("reason", "expected"), [("Infeasible", ResizeState.REFUSED), ("Deferred", ResizeState.PENDING)]
+    ("said", "seconds", "expected"),
+    [
+        ({"reason": "Infeasible", "observedGeneration": 3}, 0, ResizeState.REFUSED),
+        ({"reason": "Deferred", "observedGeneration": 3}, 10, ResizeState.PENDING),
+        ({"reason": "Infeasible", "observedGeneration": 2}, 10, ResizeState.PENDING),
+        ({"reason": "Infeasible"}, 0, ResizeState.PENDING),
+        ({"reason": "Infeasible"}, 10, ResizeState.REFUSED),
+    ],
 )
-def test_node_without_room_is_reported(store: ApiInMemory, reason: str, expected: ResizeState) -> None:
-    """Only a deferred resize is worth waiting for."""
+def test_node_without_room_is_reported(store: ApiInMemory, said: Object, seconds: int, expected: ResizeState) -> None:
+    """Only a deferred resize is worth waiting for. Regression: the answer to an earlier size restarted the compute."""
     seen(store, LARGE, resizes=True)
+    meta = metadata(store.objects[POD])
+    notes = cast("dict[str, str]", meta["annotations"])
+    answered = {"answered_at": (datetime.now(UTC) - timedelta(seconds=seconds)).isoformat()}
 
+    meta["generation"] = 3
+    notes[naming.ANNOTATION_RESIZE] = json.dumps(json.loads(notes[naming.ANNOTATION_RESIZE]) | answered)
     cast("Object", store.objects[POD]["status"])["conditions"] = [
-        {"type": "PodResizePending", "status": "True", "reason": reason}
+        {"type": "PodResizePending", "status": "True", **said}
     ]
 
     assert state(seen(store, LARGE)) is expected

@@ -192,6 +192,33 @@ def test_pod_whose_volume_is_on_an_unschedulable_node_is_stranded(
     assert is_stranded(pod, claim, NOW) is expected
 
 
+FULL = "0/3 nodes are available: 3 Insufficient memory."
+
+
+@pytest.mark.parametrize(
+    ("why", "seconds", "claim_seconds", "phase", "expected"),
+    [
+        (f"{FULL} 2 node(s) didn't match PersistentVolume's node affinity.", 10, 3600, "Bound", True),
+        # An autoscaler is making a node, and no other node would take the pod with a new volume.
+        (FULL, 60, 3600, "Bound", False),
+        (FULL, 130, 3600, "Bound", True),
+        # The node has come, and the volume is being made there, or has just been made.
+        (FULL, 130, 3600, "Pending", False),
+        (FULL, 130, 131, "Bound", False),
+    ],
+)
+def test_pod_that_waits_for_a_new_node_keeps_its_volume(
+    why: str, seconds: int, claim_seconds: int, phase: str, expected: bool
+) -> None:
+    """Regression: claim and pod were made once more, and a cache was dropped 5 s into the minute that a node takes."""
+    since, made = ((NOW - timedelta(seconds=it)).isoformat() for it in (seconds, claim_seconds))
+    condition = {"type": "PodScheduled", "status": "False", "message": why, "lastTransitionTime": since}
+    pod: Object = {"metadata": {"creationTimestamp": since}, "status": {"conditions": [condition]}}
+    meta = {"creationTimestamp": made, "annotations": {"volume.kubernetes.io/selected-node": "a"}}
+
+    assert is_stranded(pod, {"metadata": meta, "status": {"phase": phase}}, NOW) is expected
+
+
 @pytest.mark.parametrize(
     ("created", "containers", "expected"),
     [

@@ -57,9 +57,10 @@ permission to delete the object, so `delete` is granted even for kinds that the 
 - apiGroups: [batch]
   resources: [jobs]
   verbs: [create]
+# Sometimes only the kubelet's event says that a compute was evicted.
 - apiGroups: [""]
   resources: [events]
-  verbs: [create]
+  verbs: [list, create]
 {{- end }}
 apiVersion: v1
 kind: ServiceAccount

@@ -214,6 +214,7 @@ rules:
   resources:
   - events
   verbs:
+  - list
   - create
 - apiGroups:
   - apiextensions.k8s.io

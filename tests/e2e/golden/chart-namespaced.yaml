@@ -281,6 +281,7 @@ rules:
   resources:
   - events
   verbs:
+  - list
   - create
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -461,6 +462,7 @@ rules:
   resources:
   - events
   verbs:
+  - list
   - create
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -198,7 +198,8 @@ def test_refused_size_is_reported_and_not_repeated() -> None:
         return sizes, conditions(decided)["ComputesSized"].reason
 
     assert decide() == ([LARGE], "FollowsLoad")
-    assert decide(requests=replace(small, refused=LARGE, refusal="quota")) == ([], "ResizeRefused")
+    lower = Size(2000, LEAST.memory)
+    assert decide(requests=replace(small, refused=frozenset({LARGE}), refusal="quota")) == ([lower], "ResizeRefused")
     assert decide(requests=replace(small, refusal="quota")) == ([LARGE], "ResizeRefused")
     assert decide(requests=replace(small, limits=Size(cpu=1000)))[0] == [Size(1000, LEAST.memory)]
     assert decide(resize=ObservedResize(ResizeState.PENDING, member.revision))[0] == []

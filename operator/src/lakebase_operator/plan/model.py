@@ -145,6 +145,10 @@ class ObservedMember:
     """Why the process cannot start, for people: a port in use, a missing image. With `running`, the platform is still trying."""
     has_other_image: bool = False
     """A compute whose restart will bring another image, and so perhaps another PostgreSQL."""
+    needs_other_room: bool = False
+    """The only declared compute, if its next pod might not fit where this one runs: it requests more, or has other rules."""
+    lacks_node_disk: bool = False
+    """A pod that has waited for a node with room for all budgets of its disk, and could request its cache alone."""
     is_unready: bool = False
     """A pooler to which its Service sends no clients yet."""
     resize: ObservedResize | None = None
@@ -495,6 +499,8 @@ class EnsureMember:
     volume. Set only where the site has volumes."""
     keeps_pod: bool = False
     """The files are for the compute's present pod, although another one is declared: that waits for the maintenance window."""
+    replaces_waiting_pod: bool = False
+    """Make the pod again although its revision is the same, unless a node has taken it meanwhile."""
 
     @property
     def keeps_running(self) -> bool:

@@ -56,7 +56,9 @@ class Manifest:
     has_tls: bool = False
     """For a compute: PostgreSQL reads the member's key, even if the spec no longer needs TLS."""
     more_disk_bytes: int = 0
-    """For a compute: the room that its disk needs beside the cache. The local platform ignores this."""
+    """For a compute: the room that its disk needs beside the cache; negative under a limit below the cache. The local platform
+    ignores this.
+    """
     unsized_config: str = ""
     """For a compute with settings that are derived from its memory: the configuration file without them."""
 

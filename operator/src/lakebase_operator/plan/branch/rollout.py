@@ -39,6 +39,7 @@ from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
     cannot_start,
+    grant_of,
     has_primary,
     is_lost,
     is_primary,
@@ -66,6 +67,7 @@ from lakebase_operator.plan.core.promotion_candidates import (
 )
 from lakebase_operator.plan.core.quorum import Log, is_majority
 from lakebase_operator.plan.core.restart_marks import marked
+from lakebase_operator.plan.core.room_trial import is_trying_room, needs_other_room
 from lakebase_operator.plan.core.seal import is_returning
 from lakebase_operator.plan.model import EnsureMember, ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
@@ -111,7 +113,7 @@ def roll_out(draft: Draft, log: Log) -> None:
                 draft.wait(f"{manifest.name}: restart waits for {why}")
         return
     held = [it for it in outdated if it.name == draft.stored.primary and holds_for_removed_limit(draft)]
-    if held and not open_check(draft):
+    if held and not open_check(draft) and not needs_other_room(draft):
         # An outdated member gets no files, so only its restart releases the commits.
         draft.ensure(held[0])
         draft.note(restarted_term=draft.stored.term)
@@ -268,6 +270,9 @@ def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
     if member.revision != manifest.revision and _does_not_come_up(member):
         draft.ensure(manifest)
         return []
+    if member.lacks_node_disk:
+        draft.do(EnsureMember(replace(manifest, more_disk_bytes=0), member.instance, replaces_waiting_pod=True))
+        return []
     if not member.running:
         # Only a safekeeper that has not joined yet gets here without a disk, and the platform cannot restart it without one.
         lacks_disk = member.role is Role.SAFEKEEPER and member.sighted and not member.disk
@@ -333,7 +338,12 @@ def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
         draft.wait(f"{manifest.name}: restart waits for {first.name}")
     obstacle = (unhealthy if unhealthy != first.name else "") or _obstacle(draft, log, first, outdated)
     if obstacle:
-        draft.wait(f"{first.name}: restart waits for {obstacle}")
+        draft.wait(f"{first.name}: restart waits for {obstacle}{_trial_advice(draft, obstacle)}")
+        return
+    if first.name == primary and len(draft.stored.computes) == 1 and needs_other_room(draft):
+        trial = next_compute(draft)
+        draft.grant(computes=(*draft.stored.computes, trial))
+        draft.event("ComputeAdded", f"{trial.name} tries the changed pod while {primary} serves")
         return
     # Nothing has tried the new settings on a spare. If the last target failed, the same switchover could be repeated for ever.
     has_target_failed = any(last.cause is FailoverCause.TARGET_UNREACHABLE for last in draft.stored.failovers[:1])
@@ -354,6 +364,18 @@ def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
     elif pause_for_restart(draft, first):
         draft.ensure(first)
         draft.note(restarted_term=draft.stored.term)
+
+
+def _trial_advice(draft: Draft, awaited: str) -> str:
+    """What a person can do if `awaited` tries the only compute's next pod, and has no node; otherwise empty."""
+    member, primary = draft.observed.members.get(awaited), draft.stored.primary
+    is_trial = is_trying_room(draft) and grant_of(draft, awaited) is not None
+    if not is_trial or (member is not None and member.machine):
+        return ""
+    return (
+        f", which tries the changed pod and has no node yet. {primary} serves meanwhile: make room, take the change back, "
+        f"or delete the pod {primary} if the new one fits in its place"
+    )
 
 
 def _note_restarted(draft: Draft) -> None:
@@ -455,7 +477,7 @@ def scale_computes(draft: Draft, _log: Log) -> None:
     declared = draft.spec.compute
     if not draft.has_clients or stored.is_waking:
         declared = declared.model_copy(update={"replicas": 0, "spares": 0})
-    elif needs_trial(draft):
+    elif needs_trial(draft) or is_trying_room(draft):
         declared = declared.model_copy(update={"replicas": 1})
     if follow_drains(draft, declared.replicas):
         return

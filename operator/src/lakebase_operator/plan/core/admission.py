@@ -10,6 +10,7 @@ from enum import Enum, auto
 from lakebase_operator.api.status import RestorePhase
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.postgres_check import needs_trial, open_check
+from lakebase_operator.plan.core.room_trial import has_unplaced_change
 from lakebase_operator.plan.core.seal import awaits_stream, backup_awaits_stream
 
 FAILOVER_MS_MAX = 30_000
@@ -151,6 +152,7 @@ _TABLE = (
     _Row(
         "another PostgreSQL has not passed its check", lambda it: open_check(it) or needs_trial(it), (Work.FALL_ASLEEP,)
     ),
+    _Row("the changed pod of the computes is yet to start", has_unplaced_change, (Work.FALL_ASLEEP,)),
     _Row("a look at the stream", awaits_stream, (Work.CONTINUE_FAILOVER,)),
     _Row("a look at the stream", backup_awaits_stream, (Work.BEGIN_BACKUP,)),
     _Row("the sleep", lambda draft: draft.stored.is_asleep, (Work.BEGIN_FAILOVER, Work.SCALE_COMPUTES)),

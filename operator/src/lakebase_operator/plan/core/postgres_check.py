@@ -7,10 +7,13 @@ of them until the check has passed somewhere else, and lets none fall asleep.
 from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.reporter import Reporter
+from lakebase_operator.plan.core.room_trial import needs_other_room
 from lakebase_operator.plan.reports import ComputeReport, PostgresCheck
 
 NO_ROOM_MS_MAX = 120_000
-"""If the replica that is to try another image has no node for this long, the only compute restarts without that trial."""
+"""If the replica that is to try another image has no node for this long, the only compute restarts without that trial,
+provided that its next pod fits in its place.
+"""
 _WORST_FIRST = (PostgresCheck.FAILED, PostgresCheck.RUNNING, PostgresCheck.SKIPPED, PostgresCheck.PASSED)
 
 
@@ -46,7 +49,7 @@ def needs_trial(draft: Draft) -> bool:
 def is_trial_without_room(draft: Draft, name: str) -> bool:
     """Whether this compute was added for a trial, and has got no node. A quota must not hold up an update for ever."""
     member, last = draft.observed.members.get(name), draft.observed.computes.get(name)
-    if name == draft.stored.primary or member is None or last is None:
+    if name == draft.stored.primary or member is None or last is None or needs_other_room(draft):
         return False
     # A pod that crashes is without a node, too, each time that it is made again. So the platform must have given a reason.
     has_no_room = not member.machine and bool(member.start_problem or draft.start_refusal(name))

@@ -4,7 +4,6 @@ The step says whether a running pod is stopped and whether its volume is abandon
 and makes the next requests.
 """
 
-from dataclasses import replace
 from datetime import datetime
 
 from lakebase_operator import naming
@@ -15,6 +14,7 @@ from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
 from lakebase_operator.platform.kubernetes.parts import Parts
+from lakebase_operator.platform.kubernetes.pod_room import with_less_disk
 from lakebase_operator.platform.kubernetes.pod_status import is_abandoned_stateless, made_for, node_of, process_of
 from lakebase_operator.platform.kubernetes.resize import is_as_declared
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata, status_of
@@ -51,7 +51,7 @@ class MemberApplier:
         if role is Role.COMPUTE and present is None and self._objects.get("ConfigMap", owner.namespace, name) is None:
             self._parts.unborn.add(name)
             self._parts.exits.forget(name)
-        live = None if present is None or _has_ended(present, role, now) else present
+        live = None if present is None or _has_ended(present, role, now) or _gives_way(present, step) else present
         kept = retains(owner, cluster.spec)
         if live is not None and not _takes_files(live, step, declared, now):
             if step.restarts:
@@ -144,7 +144,7 @@ class MemberApplier:
         Without this, a mistake such as an unquoted `true` in a node selector would stop the only primary for good.
 
         Returns the manifest to make the pod from. Where a limit or a quota has no room for all budgets of a compute's disk, the
-        pod requests only the cache, and the agent divides what the limit allows.
+        pod requests only the cache, or else the limit, and the agent divides what the limit allows.
 
         Raises: CallRefused, ApiFailed.
         """
@@ -160,8 +160,8 @@ class MemberApplier:
                 return manifest
             if not error.is_refusal:
                 raise
-            if manifest.more_disk_bytes and "ephemeral-storage" in str(error):
-                return await self._dry_run(replace(manifest, more_disk_bytes=0), used, present)
+            if (smaller := with_less_disk(manifest, used, str(error))) is not None:
+                return await self._dry_run(smaller, used, present)
             text = str(error) if present is None else f"keeps its pod, since the next one is refused: {error}"
             raise CallRefused(error.status, error.reason, text) from error
         return manifest
@@ -195,6 +195,11 @@ def _has_ended(present: Object, role: Role, now: datetime) -> bool:
     phase = status_of(present).get("phase")
     is_over = phase in ("Succeeded", "Failed") or is_abandoned_stateless(present, now)
     return is_over or (role is Role.COMPUTE and not process_of(present, now).running)
+
+
+def _gives_way(present: Object, step: EnsureMember) -> bool:
+    """Whether the step is to replace this pod, which still waits for a node."""
+    return step.replaces_waiting_pod and not node_of(present)
 
 
 def _takes_files(present: Object, step: EnsureMember, declared: Template, now: datetime) -> bool:

@@ -7,6 +7,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
+from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pod_status import container_of, process_of
@@ -16,6 +17,7 @@ from lakebase_operator.platform.programs import DENIED
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT, import_pod, reader
 from lakebase_operator.resources.kubernetes.job_pod import job_pod
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
+from lakebase_operator.resources.kubernetes.quota import disk_limit
 from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.site import JOBS
 
@@ -58,7 +60,13 @@ class Jobs:
 
     async def run(self, cluster: Declared, step: RunJob) -> None:
         """Starts any other job, unless its pod exists. Raises: ApiFailed, CallRefused."""
-        await self._writer.create(job_pod(cluster, self._owner, step.describe, self.defaults))
+        try:
+            await self._writer.create(job_pod(cluster, self._owner, step.describe, self.defaults))
+        except ApiFailed as error:
+            if (limit := disk_limit(str(error))) is None:
+                raise
+            # The jobs of a small database need less than they request.
+            await self._writer.create(job_pod(cluster, self._owner, step.describe, self.defaults, limit))
 
     async def remove(self, job: str) -> None:
         """Removes a job's pod, if there is one. Raises: ApiFailed."""

@@ -18,11 +18,13 @@ from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.copied_namespace import is_stray
 from lakebase_operator.platform.kubernetes.custom_resources import read_request, read_status
+from lakebase_operator.platform.kubernetes.evictions import Evictions
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.observe_endpoints import read_endpoints
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, is_ours, misplaced, own, retains
 from lakebase_operator.platform.kubernetes.parts import Parts
+from lakebase_operator.platform.kubernetes.pod_room import lacks_node_disk, needs_other_room
 from lakebase_operator.platform.kubernetes.pod_status import (
     Process,
     is_at_work,
@@ -76,6 +78,7 @@ class Observer:
         self._api, self._objects, self._owner = parts.writer.api, parts.writer.objects, parts.writer.owner
         self._nodes = nodes
         self.clocks = NodeClocks()
+        self._evictions = Evictions(self._api, self._owner.namespace)
         owner, settings = self._owner, parts.settings
         wanted = policies(owner, settings.namespace) if settings.has_network_policies else []
         self._policies = [hashed(policy) for policy in wanted]
@@ -153,6 +156,8 @@ class Observer:
         process = process_of(pod, now) if pod is not None else None
         if pod is None and role is Role.COMPUTE:
             process = self._parts.exits.get(name, now)
+        if process is not None and role is Role.COMPUTE:
+            process = await self._evictions.explained(process)
         disk = process.uid if role is Role.COMPUTE and process is not None and process.running else ""
         if claim is not None and "deletionTimestamp" not in metadata(claim) and not is_left_over(claim, self._owner):
             disk = str(metadata(claim)["uid"])
@@ -166,6 +171,7 @@ class Observer:
             process.abandoned if process is not None else name not in self._parts.unborn
         )
         declared = template(cluster.spec, role, self._parts.pods)
+        is_alone = role is Role.COMPUTE and cluster.spec.compute.count == 1
         return ObservedMember(
             name=name,
             role=role,
@@ -193,6 +199,8 @@ class Observer:
             disk_bytes=disk_bytes(claim) if claim is not None else 0,
             is_stray=pod is not None and is_stray(pod),
             has_other_image=role is Role.COMPUTE and pod is not None and _has_other_image(pod, declared, now),
+            needs_other_room=is_alone and pod is not None and needs_other_room(pod, declared, cluster.spec, now),
+            lacks_node_disk=pod is not None and lacks_node_disk(pod, declared, now),
             is_unready=role is Role.POOLER and pod is not None and is_unready(pod, now),
             stays_small=claim is not None and stays_small(claim, declared.volume),
             size_refusal=annotations(claim).get(naming.ANNOTATION_REFUSAL, "") if claim is not None else "",

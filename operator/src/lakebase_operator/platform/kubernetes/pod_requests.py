@@ -1,7 +1,7 @@
 """Reads and changes the requests of a running compute, for `compute.autoscale`. `resize.py` has the changes of the manifest."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from http import HTTPStatus
 from typing import cast
@@ -13,25 +13,29 @@ from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pod_status import container_of, is_at_work, process_of
-from lakebase_operator.platform.kubernetes.resize import note_start, refusal_of
-from lakebase_operator.platform.kubernetes.watch_cache import conditions, metadata, status_of
+from lakebase_operator.platform.kubernetes.resize import note_start, pending_resize, refusal_of
+from lakebase_operator.platform.kubernetes.watch_cache import metadata, status_of
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.overlay import compute_container
 from lakebase_operator.resources.kubernetes.templates import Template
 
 _RETRY_AFTER = timedelta(minutes=1)
-"""A quota may have room by then."""
+"""A quota or a node may have room by then."""
 _NO_ROOM = {"Deferred": "its node has no room for the size now", "Infeasible": "its node can never give it the size"}
 """By the reason of `PodResizePending`. The kubelet's own message has figures that change with every other pod."""
-_REFUSALS_MAX = 64
-"""More than a lakebase has computes. Beyond it the oldest refusal is forgotten, which costs one more attempt."""
+_PODS_MAX = 64
+"""More than a lakebase has computes. Beyond it the oldest pod's refusals are forgotten, which costs a few more attempts."""
 
 
-@dataclass(frozen=True)
-class _Refusal:
-    size: Size
-    message: str
-    at: datetime
+@dataclass
+class _Attempts:
+    """What one pod was refused."""
+
+    refused: dict[Size, datetime] = field(default_factory=dict[Size, datetime])
+    asked_at: datetime | None = None
+    refusal: tuple[Size, str] = (Size(), "")
+    no_room: tuple[Size, str] = (Size(), "")
+    """These two: the last size that the API server, and that the node has refused, and the first reason."""
 
 
 class Requests:
@@ -40,7 +44,7 @@ class Requests:
     def __init__(self, writer: ObjectWriter) -> None:
         self._writer = writer
         # By the UID of the pod.
-        self._refusals: dict[object, _Refusal] = {}
+        self._attempts: dict[object, _Attempts] = {}
 
     def of(self, pod: Object | None, declared: Template, now: datetime) -> ObservedRequests | None:
         """Returns None unless the pod runs, and its requests follow the load."""
@@ -49,16 +53,17 @@ class Requests:
         if status_of(pod).get("qosClass") in ("Guaranteed", "BestEffort"):
             # It is from before `autoscale`, and awaits its restart: a pod's class cannot change.
             return None
-        specified, pending = compute_container(pod), conditions(pod).get("PodResizePending")
+        specified, known = compute_container(pod), self._attempts_of(pod)
         asked, granted = _size(specified, "requests"), _size(container_of(pod), "requests")
-        no_room = _NO_ROOM.get(pending.get("reason", ""), "") if pending else ""
-        found = ObservedRequests(asked, granted if any(granted) else asked, _size(specified, "limits"), no_room)
-        refusal = self._refusals.get(metadata(pod)["uid"])
-        if refusal is None:
-            return found
-        return replace(
-            found, refusal=refusal.message, refused=refusal.size if now - refusal.at < _RETRY_AFTER else None
-        )
+        granted = granted if any(granted) else asked
+        known.refused = {size: at for size, at in known.refused.items() if now - at < _RETRY_AFTER and size != granted}
+        why = _NO_ROOM.get(pending_resize(pod, known.asked_at, now).get("reason", ""), "")
+        if why and asked != granted:
+            known.refused[asked], known.no_room = now, (asked, known.no_room[1] or why)
+        elif _covers(granted, known.no_room[0]):
+            known.no_room = (Size(), "")
+        limits, refused = _size(specified, "limits"), frozenset(known.refused)
+        return ObservedRequests(asked, granted, limits, known.no_room[1], refused, known.refusal[1])
 
     async def change(self, step: SetRequests, declared: Template) -> None:
         """Asks the API server for other requests, and remembers a refusal. Raises: ApiFailed."""
@@ -66,16 +71,30 @@ class Requests:
         pod = own(writer.objects, writer.owner, "Pod", step.name)
         if pod is None or process_of(pod, writer.api.now()).instance != step.instance:
             return
-        uid, pod = metadata(pod)["uid"], await note_start(writer, pod, declared)
+        known, pod = self._attempts_of(pod), await note_start(writer, pod, declared)
         try:
             writer.objects.put(await writer.api.replace(_requesting(pod, step.size), "resize"))
         except ApiFailed as error:
             if not (error.is_refusal or error.status == HTTPStatus.NOT_FOUND):
                 raise
-            refusals = {**self._refusals, uid: _Refusal(step.size, refusal_of(error), writer.api.now())}
-            self._refusals = dict(list(refusals.items())[-_REFUSALS_MAX:])
+            if not (known.refused and known.refusal[1]):
+                # The words about the lower steps have other figures, and each would cost a write of the status.
+                known.refusal = step.size, refusal_of(error)
+            known.refused[step.size] = writer.api.now()
         else:
-            self._refusals.pop(uid, None)
+            known.asked_at = writer.api.now()
+            if _covers(step.size, known.refusal[0]):
+                known.refusal = (Size(), "")
+
+    def _attempts_of(self, pod: Object) -> _Attempts:
+        uid = metadata(pod)["uid"]
+        if uid not in self._attempts:
+            self._attempts = dict([*self._attempts.items(), (uid, _Attempts())][-_PODS_MAX:])
+        return self._attempts[uid]
+
+
+def _covers(size: Size, other: Size) -> bool:
+    return size.cpu >= other.cpu and size.memory >= other.memory
 
 
 def _requesting(pod: Object, size: Size) -> Object:

@@ -1,6 +1,7 @@
 """Reads the state of a member's process from its pod. A process counts as exited only if its node says so, never by silence."""
 
 import json
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -31,6 +32,11 @@ _ABANDONED_SECONDS = 10.0
 """A pod that still exists this long after its deletion deadline is on an unreachable node."""
 _STRANDED_SECONDS = 5.0
 """How long a pod may be unschedulable: the scheduler retries within moments if the obstacle is temporary."""
+_NEW_NODE_SECONDS = 120.0
+"""The same if all nodes are full: an autoscaler needs a minute or two for another one in the volume's zone."""
+_IS_FULL = re.compile("Insufficient|Too many pods")
+_NAMES_VOLUME = re.compile("volume|prefilter", re.IGNORECASE)
+"""In the scheduler's message: only the volume keeps the pod off some node. Kubernetes 1.30 names its prefilter instead."""
 _STARTING_SECONDS = 15.0
 """The least age of a pod before its node is suspected. Most pods run by then, and a node that has come back was polled again."""
 _NO_PROGRESS_SECONDS = 300.0
@@ -216,7 +222,20 @@ def is_stranded(pod: Object, claim: Object, now: datetime) -> bool:
         return False
     if not container_of(pod) and since(str(metadata(pod)["creationTimestamp"]), now) > _NO_PROGRESS_SECONDS:
         return True
-    return _lacks(pod, "PodScheduled", _STRANDED_SECONDS, now) or _lacks(pod, PREPARED, _NO_PROGRESS_SECONDS, now)
+    if _lacks(pod, PREPARED, _NO_PROGRESS_SECONDS, now):
+        return True
+    # `PodScheduled` stays false, with its old time, while the volume is made on the node that the scheduler has found at last.
+    created = [datetime.fromisoformat(str(metadata(it).get("creationTimestamp", NEVER))) for it in (claim, pod)]
+    if status_of(claim).get("phase") == "Pending" or (created[1] - created[0]).total_seconds() <= _STRANDED_SECONDS:
+        return False
+    why = why_unscheduled(pod, _STRANDED_SECONDS, now)
+    is_full = _IS_FULL.search(why) and not _NAMES_VOLUME.search(why)
+    return _lacks(pod, "PodScheduled", _NEW_NODE_SECONDS if is_full else _STRANDED_SECONDS, now)
+
+
+def why_unscheduled(pod: Object, seconds: float, now: datetime) -> str:
+    """Returns the scheduler's message if the pod has been without a node for longer than this; otherwise empty."""
+    return conditions(pod)["PodScheduled"].get("message", "") if _lacks(pod, "PodScheduled", seconds, now) else ""
 
 
 def waits_for_dead_node(pod: Object, claim: Object, is_down: Callable[[str], bool], now: datetime) -> bool:

@@ -7,7 +7,7 @@ Requests that follow the load (`pod_requests.py`) are no difference from the tem
 
 from collections.abc import Mapping
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from http import HTTPStatus
 from itertools import product
 from typing import cast
@@ -34,6 +34,8 @@ _KINDS = ("requests", "limits")
 _MEMORY_LIMIT, _MEMORY_REQUEST = ("limits", "memory"), ("requests", "memory")
 _MESSAGE_CHARACTERS = 200
 _CONDITIONS = ("PodResizePending", "PodResizeInProgress")
+_ANSWERED_AFTER = timedelta(seconds=5)
+"""A kubelet has reported on a new size by then."""
 
 _Size = Mapping[tuple[str, str], str]
 """A container's quantities, by keys such as `("limits", "cpu")`."""
@@ -65,6 +67,22 @@ def is_as_declared(pod: Object, declared: Template, now: datetime) -> bool:
         if process.trouble or not process.running:
             return False
     return declared.is_noted_as(notes.get(naming.ANNOTATION_TEMPLATE, ""))
+
+
+def differs_at_most_in_resources(pod: Object, declared: Template, now: datetime) -> bool:
+    """Returns whether a compute's pod has this template, perhaps with other processors and memory."""
+    return is_as_declared(pod, declared, now) or _started_with(pod, declared) is not None
+
+
+def pending_resize(pod: Object, asked_at: datetime | None, now: datetime) -> Mapping[str, str]:
+    """Returns the condition `PodResizePending`; empty if there is none, or if it may be about an earlier size.
+
+    asked_at: when the size was last changed, if that is known. Kubernetes 1.33 does not say what its condition is about.
+    """
+    said = conditions(pod).get("PodResizePending", {})
+    if seen := said.get("observedGeneration"):
+        return said if int(seen) >= int(str(metadata(pod).get("generation", 0))) else {}
+    return said if asked_at is None or now - asked_at >= _ANSWERED_AFTER else {}
 
 
 def resize_of(pod: Object, declared: Template, now: datetime) -> ObservedResize | None:
@@ -101,8 +119,9 @@ def resize_of(pod: Object, declared: Template, now: datetime) -> ObservedResize 
     if _has(_size(container_of(pod)), wanted) or not _has(specified, wanted):
         return None
     said = next((each for kind, each in conditions(pod).items() if kind in _CONDITIONS), dict[str, str]())
+    is_infeasible = pending_resize(pod, note.answered_at, now).get("reason") == "Infeasible"
     return ObservedResize(
-        ResizeState.REFUSED if said.get("reason") == "Infeasible" else ResizeState.PENDING,
+        ResizeState.REFUSED if is_infeasible else ResizeState.PENDING,
         revision,
         pending_ms=max(0, round(1000 * (now - note.answered_at).total_seconds())),
         message=said.get("message", "")[:_MESSAGE_CHARACTERS],

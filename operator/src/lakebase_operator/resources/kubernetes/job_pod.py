@@ -10,6 +10,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.object_storage import ObjectStorage
+from lakebase_operator.api.quantities import format_size
 from lakebase_operator.resources.backup import RESUME_PATTERN
 from lakebase_operator.resources.job import Access, JobDescription, JobSite
 from lakebase_operator.resources.kubernetes.job import (
@@ -56,9 +57,16 @@ shift"""
 
 
 def job_pod(
-    cluster: Declared, owner: Owner, describe: Callable[[Declared, JobSite], JobDescription], defaults: Defaults
+    cluster: Declared,
+    owner: Owner,
+    describe: Callable[[Declared, JobSite], JobDescription],
+    defaults: Defaults,
+    disk_limit: int | None = None,
 ) -> Object:
-    """Returns the pod. A job that runs PostgreSQL has the computes' image, for their extensions and locales."""
+    """Returns the pod. A job that runs PostgreSQL has the computes' image, for their extensions and locales.
+
+    disk_limit: what the pod requests of its node's disk, where a LimitRange allows less than the job may need.
+    """
     spec = cluster.spec
     job = describe(cluster, JobSite(PodSite(spec.object_storage.url), f"{_SQL_DIRECTORY}/{_SQL_FILE}", _SQL_REPORT))
     runs_postgres = job.starts_majors or job.converts_majors
@@ -77,7 +85,9 @@ def job_pod(
         mounts.append({"name": "certificates", "mountPath": CERTIFICATES, "readOnly": True})
     script, arguments = _command(job, copies_engine=copies_engine)
     container = shell(job.name, image, script, literal(arguments), mounts)
-    container["resources"] = {"requests": {"ephemeral-storage": job.scratch_size}}
+    container["resources"] = {
+        "requests": {"ephemeral-storage": format_size(disk_limit) if disk_limit else job.scratch_size}
+    }
     if job.variables is not None:
         container["env"] = [{"name": name, "value": value} for name, value in job.variables.items()]
     meta = metadata(owner, naming.single(owner.name, job.name), role=job.name, annotations=notes)

@@ -1,4 +1,6 @@
-"""Predicts whether a ResourceQuota admits a new pod once the pod that it replaces is gone. Until then the quota counts both."""
+"""Reads the API server's refusals of a pod: whether a ResourceQuota admits it once the pod that it replaces is gone, and how
+much disk a LimitRange allows.
+"""
 
 import re
 from fractions import Fraction
@@ -8,6 +10,15 @@ from lakebase_operator.api.quantities import parse_quantity
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _EXCEEDED = re.compile(r"exceeded quota: \S+, requested: (\S+), used: (\S+), limited: (\S+)")
+_DISK_LIMIT = re.compile(
+    r"less than or equal to ephemeral-storage limit of ([0-9]+(?:[KMGTPE]i|[kMGTPE]|e[0-9]{1,2})?)"
+)
+
+
+def disk_limit(refusal: str) -> int | None:
+    """Returns the container's limit on the node's disk, if the API server has refused a request above it."""
+    found = _DISK_LIMIT.search(refusal)
+    return int(parse_quantity(found[1])) if found else None
 
 
 def has_room_without(refusal: str, pod: Object) -> bool:

@@ -16,6 +16,10 @@ from lakebase_operator.plan.model import ObservedMember
 from lakebase_operator.plan.operations.sizes.rule import choose, size_of
 from lakebase_operator.plan.operations.sizes.step_types import ObservedRequests, SetRequests, Size
 
+_MIB = 1 << 20
+_LOWER_STEPS_MAX = 6
+"""Steps of √2, so the last one is an eighth of the wanted size."""
+
 
 def follow_load(draft: Draft, _log: Log) -> None:
     """Notes the next size, and asks for the stored one."""
@@ -33,9 +37,27 @@ def follow_load(draft: Draft, _log: Log) -> None:
     if size_of(chosen) != size_of(known):
         return
     for member, requests in pods:
-        size = wanted_by(draft, requests)
-        if size not in (requests.asked, requests.refused) and not is_being_resized(member):
+        size = next_request(wanted_by(draft, requests), requests)
+        if size != requests.asked and not is_being_resized(member):
             draft.do(SetRequests(member.name, member.instance, size))
+
+
+def next_request(wanted: Size, pod: ObservedRequests) -> Size:
+    """The first size that was not refused lately: the wanted one, each resource alone, then lower steps of each."""
+    has = pod.granted
+    if wanted not in pod.refused:
+        return wanted
+    if pod.asked != has and pod.asked not in pod.refused:
+        # The node is yet to answer.
+        return pod.asked
+    lower = [2 ** (-steps / 2) for steps in range(1, _LOWER_STEPS_MAX + 1)]
+    cpus = [cpu for it in lower if (cpu := round(wanted.cpu * it)) > has.cpu]
+    memories = [memory for it in lower if (memory := round(wanted.memory * it / _MIB) * _MIB) > has.memory]
+    sizes = [has._replace(cpu=wanted.cpu), has._replace(memory=wanted.memory)]
+    sizes += [*(has._replace(cpu=it) for it in cpus), *(has._replace(memory=it) for it in memories)]
+    # A request that stays with the node is granted as soon as there is room.
+    last = pod.asked if pod.refusal else wanted
+    return next((it for it in sizes if it not in (has, pod.limits) and it not in pod.refused), last)
 
 
 def resizable(draft: Draft) -> Iterator[tuple[ObservedMember, ObservedRequests]]:
@@ -53,4 +75,4 @@ def wanted_by(draft: Draft, pod: ObservedRequests) -> Size:
     if size != pod.limits:
         return size
     # With all requests at their limits the pod would change its QoS class, which Kubernetes refuses.
-    return size._replace(cpu=size.cpu - 1) if chosen.cpu else size._replace(memory=size.memory - (1 << 20))
+    return size._replace(cpu=size.cpu - 1) if chosen.cpu else size._replace(memory=size.memory - _MIB)

@@ -64,11 +64,11 @@ class ObservedRequests:
     """What its node has reserved."""
     limits: Size
     no_room: str = ""
-    """Why the node does not grant `asked`, for people."""
-    refused: Size | None = None
-    """The requests that the API server has refused within the last minute."""
+    """Why the node does not grant `asked`, or has not granted more than that, for people."""
+    refused: frozenset[Size] = frozenset()
+    """The requests that the API server or the node has refused lately."""
     refusal: str = ""
-    """Its words, until a change succeeds."""
+    """The API server's words, until it accepts requests that are no smaller."""
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,33 @@
+"""Keeps the only compute running until a node has taken its next pod.
+
+With replicas or spares, one of these gets a changed pod first, and the primary waits for it. A single compute gets a replica for
+that time, as it does for another image (`postgres_check.py`). Only the scheduler knows whether a pod fits.
+"""
+
+from lakebase_operator.plan.core.computes import cannot_start, is_leaving
+from lakebase_operator.plan.core.draft import Draft
+
+
+def needs_other_room(draft: Draft) -> bool:
+    """Whether a restart of the primary in place could leave the lakebase's clients without a compute."""
+    name = draft.stored.primary
+    primary = draft.observed.members.get(name)
+    if primary is None or not primary.needs_other_room or draft.spec.compute.count > 1:
+        return False
+    has_clients = draft.has_clients and not draft.is_bootstrapping and not draft.stored.is_waking
+    # If it serves nobody, or stops anyway, its next pod may be the cure.
+    return has_clients and not is_leaving(draft, name) and not cannot_start(draft.compute(name))
+
+
+def is_trying_room(draft: Draft) -> bool:
+    """Whether the replica that `rollout.py` has added for the trial is still needed."""
+    stored = draft.stored
+    return len(stored.computes) > 1 and needs_other_room(draft) and bool(stored.difference_of(stored.primary))
+
+
+def has_unplaced_change(draft: Draft) -> bool:
+    """Whether the primary awaits a change for which no node has taken another compute. After a sleep, none might start."""
+    stored, members = draft.stored, draft.observed.members
+    others = [members[it.name] for it in stored.computes if it.name in members]
+    is_waiting = is_trying_room(draft) or any(it.start_problem and not it.machine for it in others)
+    return is_waiting and bool(stored.difference_of(stored.primary))

@@ -1,0 +1,73 @@
+"""What a compute's pod needs of a node: whether its next pod needs more, and whether it could do with less disk."""
+
+from dataclasses import replace
+from datetime import datetime
+from fractions import Fraction
+from typing import cast
+
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.quantities import parse_quantity
+from lakebase_operator.platform.kubernetes.pod_status import container_of, why_unscheduled
+from lakebase_operator.platform.kubernetes.resize import differs_at_most_in_resources
+from lakebase_operator.resources.disk_budgets import disk_budgets
+from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.overlay import compute_container
+from lakebase_operator.resources.kubernetes.pod import resources
+from lakebase_operator.resources.kubernetes.quota import disk_limit
+from lakebase_operator.resources.kubernetes.templates import Template
+from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.roles import ROLES
+
+_DISK = "ephemeral-storage"
+_NO_DISK_SECONDS = 15.0
+"""How long a pod waits for a node with room for all budgets of its disk. The pod that it replaces is gone by then."""
+
+
+def needs_other_room(pod: Object, declared: Template, spec: ClusterSpec, now: datetime) -> bool:
+    """Whether the next pod of a compute might not fit where this one runs. Any change of the overlay counts."""
+    container = compute_container(pod)
+    templates = (declared, replace(declared, image=str(container.get("image", ""))))
+    if not any(differs_at_most_in_resources(pod, each, now) for each in templates):
+        return True
+    # A resize that the node has no room for is in the pod's spec, but not in its status.
+    present = _quantities(container, "requests") | _quantities(container_of(pod), "requests")
+    next_container: Object = {"resources": resources(declared.resources)}
+    wanted = _quantities(next_container, "limits") | _quantities(next_container, "requests")
+    return any(present.get(name, 0) < amount for name, amount in wanted.items()) or _needs_more_disk(pod, spec)
+
+
+def lacks_node_disk(pod: Object, declared: Template, now: datetime) -> bool:
+    """Whether no node has room for the disk that a pod requests, and the pod requests more than its cache."""
+    if f"Insufficient {_DISK}" not in why_unscheduled(pod, _NO_DISK_SECONDS, now):
+        return False
+    requested = _quantities(compute_container(pod), "requests").get(_DISK, 0)
+    # The request of an overlay would be the next pod's again.
+    return requested > declared.volume.size and _DISK not in str(compute_container(declared.overlay))
+
+
+def with_less_disk(manifest: Manifest, used: Template, refusal: str) -> Manifest | None:
+    """Returns the manifest for a smaller request, if the API server has refused a compute's disk, and there is one."""
+    if _DISK not in refusal or not ROLES[manifest.role].runs_postgres:
+        return None
+    more = min(0, (disk_limit(refusal) or used.volume.size) - used.volume.size)
+    return replace(manifest, more_disk_bytes=more) if more < manifest.more_disk_bytes else None
+
+
+def _needs_more_disk(pod: Object, spec: ClusterSpec) -> bool:
+    cache, container = spec.compute.cache, compute_container(pod)
+    wanted = (
+        cache.size + disk_budgets(spec.compute, spec.postgres.parameters, spec.safekeepers.storage.size).total_bytes
+    )
+    if cache.storage_class:
+        volumes = cast("dict[str, list[dict[str, dict[str, dict[str, Object]]]]]", pod["spec"]).get("volumes", [])
+        claims = [it["ephemeral"]["volumeClaimTemplate"]["spec"] for it in volumes if "ephemeral" in it]
+        return not claims or _quantities(claims[0], "requests")["storage"] < wanted
+    present = _quantities(container, "requests").get(_DISK, 0)
+    # A pod that has got only its cache, or all that its limit allows, is followed by one that gives way as well.
+    return present < wanted and present not in (cache.size, _quantities(container, "limits").get(_DISK))
+
+
+def _quantities(holder: Object, kind: str) -> dict[str, Fraction]:
+    """Returns the `requests` or `limits` of a container or a claim."""
+    found = cast("dict[str, dict[str, object]]", holder.get("resources") or {}).get(kind, {})
+    return {name: parse_quantity(str(text)) for name, text in found.items()}

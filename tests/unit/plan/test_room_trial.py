@@ -1,0 +1,111 @@
+"""A running primary is not given up for a pod that no node takes."""
+
+from dataclasses import replace
+
+import pytest
+
+from control_plane.scenes import acts, cluster, conditions, look, ready, silent, with_compute, with_status
+from lakebase_operator.plan.core.postgres_check import NO_ROOM_MS_MAX
+from lakebase_operator.plan.model import EnsureMember, Observed, ObservedResize, Plan, ResizeMember, ResizeState, Stored
+from lakebase_operator.plan.planner import plan
+
+ALONE = {"replicas": 0}
+NO_DISK = "Unschedulable: 0/3 nodes are available: 3 Insufficient ephemeral-storage."
+OUTDATED = ("demo-0 needs a restart for the changed manifest",)
+
+
+def changed(observed: Observed, name: str, **changes: object) -> Observed:
+    """The same observation, but with changes to the platform's view of one member."""
+    member = replace(observed.members[name], **changes)  # pyright: ignore[reportArgumentType]  # Passed by name.
+    return replace(observed, members={**observed.members, name: member})
+
+
+def too_small(observed: Observed, **more: object) -> Observed:
+    """The same observation, but the primary's next pod needs more than it has."""
+    return changed(observed, "demo-0", **{"revision": "old", "needs_other_room": True, **more})
+
+
+def on_trial() -> Observed:
+    """The primary awaits its restart, and a replica runs with the changed pod."""
+    return with_status(too_small(look(ready(compute={"replicas": 1}))), not_in_force=OUTDATED)
+
+
+def without_node(observed: Observed) -> Observed:
+    """The same observation, but the replica has never had a node."""
+    pending = silent(observed, "demo-1", NO_ROOM_MS_MAX)
+    return changed(pending, "demo-1", machine="", running_ms=1, start_problem=NO_DISK)
+
+
+def restarted(decided: Plan) -> list[str]:
+    """The members that the plan stops."""
+    return [step.manifest.name for step in acts(decided) if isinstance(step, EnsureMember) and step.restarts]
+
+
+def test_only_compute_gets_a_replica_that_tries_the_pod() -> None:
+    """Regression: `cache.size: 900Gi` stopped the database until the change was taken back."""
+    observed = too_small(look(ready(compute=ALONE)))
+
+    first = plan(cluster(compute=ALONE), observed)
+    second = plan(cluster(compute=ALONE), replace(observed, stored=Stored(first.status, "next")))
+
+    assert (restarted(first), restarted(second)) == ([], [])
+    assert [it.name for it in second.status.computes] == ["demo-0", "demo-1"]
+    assert [step.manifest.name for step in acts(second) if isinstance(step, EnsureMember)] == ["demo-1"]
+
+
+@pytest.mark.parametrize("has_other_image", [False, True])
+def test_primary_serves_for_as_long_as_no_node_takes_the_pod(has_other_image: bool) -> None:
+    """The trial of an image alone is given up after two minutes."""
+    observed = without_node(changed(on_trial(), "demo-0", has_other_image=has_other_image))
+
+    decided = plan(cluster(compute=ALONE), observed)
+
+    assert (restarted(decided), decided.status.failover, len(decided.status.computes)) == ([], None, 2)
+    assert conditions(decided)["Ready"].status == "True"
+    assert conditions(decided)["Degraded"].message == f"demo-1: {NO_DISK}"
+    assert any("demo-0 serves meanwhile: make room, take the change back" in line for line in decided.waiting)
+
+
+def test_trial_ends_with_a_switchover_or_with_the_change() -> None:
+    """No replica stays behind when the change is taken back."""
+    taken_back = with_status(without_node(look(ready(compute={"replicas": 1}))), not_in_force=OUTDATED)
+
+    failover = plan(cluster(compute=ALONE), on_trial()).status.failover
+
+    assert failover is not None
+    assert failover.target == "demo-1"
+    assert [it.name for it in plan(cluster(compute=ALONE), taken_back).status.computes] == ["demo-0"]
+
+
+def test_no_trial_for_a_pod_that_fits_or_is_resized_or_serves_nobody() -> None:
+    """A full cluster must not hold these up."""
+    well = look(ready(compute=ALONE))
+    in_place = ObservedResize(ResizeState.NOT_ASKED, well.members["demo-0"].revision)
+    broken = with_compute(too_small(well), "demo-0", state="recovering", failed_starts=1)
+
+    fits, cured, resized = (
+        plan(cluster(compute=ALONE), it)
+        for it in (too_small(well, needs_other_room=False), broken, too_small(well, resize=in_place))
+    )
+
+    assert (restarted(fits), restarted(cured)) == (["demo-0"], ["demo-0"])
+    assert [type(step) for step in acts(resized)] == [ResizeMember]
+
+
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_lakebase_stays_awake_while_no_node_takes_the_pod(replicas: int) -> None:
+    """The next wake would get that pod."""
+    declared = cluster(compute={"replicas": replicas, "sleepAfter": "1h"})
+
+    asleep = conditions(plan(declared, without_node(on_trial())))["Asleep"]
+
+    assert (asleep.status, asleep.message) == ("False", "the changed pod of the computes is yet to start")
+
+
+def test_pod_without_room_for_its_budgets_is_made_again_with_its_cache_alone() -> None:
+    """With `wal_level: logical` a compute requests 19Gi, and the usual nodes of EKS have 17Gi."""
+    observed = changed(without_node(look(ready())), "demo-1", lacks_node_disk=True)
+
+    [step] = [it for it in acts(plan(cluster(), observed)) if isinstance(it, EnsureMember)]
+
+    assert (step.manifest.name, step.manifest.more_disk_bytes, step.replaces_waiting_pod) == ("demo-1", 0, True)
