@@ -30,6 +30,17 @@ def exists(lakebase: Lakebase, which: str) -> Callable[[], bool]:
     return lambda: lakebase.namespace.find(*which.split("/")) is not None
 
 
+def wait_following(operator: OperatorProcess, since: int) -> None:
+    """Waits until a leader has become a follower, which answers its probes. since: the length of its log before."""
+
+    def follows() -> bool:
+        operator.check()
+        return "waits for the lease" in operator.process.log_text()[since:]
+
+    wait_for(f"{operator.name} follows", follows, 60)
+    assert "lakebase_operator_term{" not in operator.metrics()
+
+
 @pytest.mark.promise("A failing or absent API server causes no failover and no restart")
 @pytest.mark.parametrize(
     ("status", "seconds"),
@@ -46,7 +57,7 @@ def test_api_errors_cause_no_failover_and_changes_are_applied_afterwards(
 ) -> None:
     """The errors last several times the failure detection time. Conflicts are injected into writes only.
 
-    Lease requests are spared: an operator that cannot renew its lease exits, and a conflict on the lease means that
+    Lease requests are spared: an operator that cannot renew its lease stops leading, and a conflict on the lease means that
     another replica leads.
     """
     before, replicas = writer(lakebase), int(str(lakebase.status()["replicas"]))
@@ -77,7 +88,7 @@ def test_deletion_between_two_watches_is_noticed(lakebase: Lakebase, simulation:
 
     def lose_reads(method: str, address: str, body: bytes) -> int | None:
         del body
-        # If the cut hits a renewal, the operator reads its lease again, and exits if it cannot for some seconds.
+        # If the cut hits a renewal, the operator reads its lease again, and stops leading if it cannot for some seconds.
         return LOST if method == "GET" and "/leases/" not in address else None
 
     with simulation.proxy.failing(lose_reads):
@@ -125,21 +136,29 @@ def test_primary_lost_while_watches_lag_is_replaced(lakebase: Lakebase, simulati
 
 
 @pytest.mark.promise("A failing or absent API server causes no failover and no restart")
-def test_api_server_outage_stops_only_the_operator(
+def test_api_server_outage_stops_only_the_leadership(
     lakebase: Lakebase, simulation: Simulation, operator: OperatorProcess
 ) -> None:
-    """The test restarts the operator, as a kubelet would. The restarted operator leaves the lakebase unchanged."""
-    before = writer(lakebase)
+    """Regression: the leader ended, so that a few pauses of the API server left it in `CrashLoopBackOff`.
+
+    Each new leader also listed all CustomResourceDefinitions, and those of a large cluster filled its memory.
+    """
+    before, since, asked = writer(lakebase), len(operator.process.log_text()), list[str]()
 
     with simulation.proxy.failing(lambda method, address, body: LOST):
         simulation.cut_watches()
-        assert operator.process.wait_end() == 1
-    operator.process.start()
+        wait_following(operator, since)
+        with simulation.proxy.failing(lambda method, address, body: asked.append(address) or LOST):
+            wait_for("it asks again and again", lambda: len(asked) > 2, 60)
+    assert all("/leases/" in address for address in asked), asked
 
-    lakebase.namespace.kubectl("delete", "service", "demo-rw", "--wait=false")
-    wait_for("it looks after the lakebase again", exists(lakebase, "service/demo-rw"), 60)
-    lakebase.wait_ready()
+    with simulation.proxy.failing(lambda method, address, body: asked.append(address)):
+        lakebase.namespace.kubectl("delete", "service", "demo-rw", "--wait=false")
+        wait_for("it looks after the lakebase again", exists(lakebase, "service/demo-rw"), 60)
+        lakebase.wait_ready()
     assert writer(lakebase) == before
+    assert [address for address in asked if "customresourcedefinitions" in address] == []
+    assert "Unclosed" not in operator.process.log_text()[since:]
 
 
 @pytest.fixture(scope="module")
@@ -196,7 +215,7 @@ def test_a_leader_that_is_asked_to_end_hands_over_at_once(
 
 
 @pytest.mark.promise("When the operator's leader hangs or dies, another replica finishes the failover")
-def test_a_leader_that_hangs_is_followed_and_ends_when_it_wakes(
+def test_a_leader_that_hangs_is_followed_and_follows_when_it_wakes(
     lakebase: Lakebase, api_server: ApiServer, replicas: Replicas, simulation: Simulation
 ) -> None:
     """The thawed replica still believes that it leads, and does not know of its successor's failover."""
@@ -209,11 +228,14 @@ def test_a_leader_that_hangs_is_followed_and_ends_when_it_wakes(
     lakebase.wait_ready()
     before = lakebase.status()["term"], lakebase.pods()
 
+    since = len(leader.process.log_text())
     leader.process.thaw()
 
-    assert leader.process.wait_end() == 1
+    wait_following(leader, since)
     lakebase.wait_ready()
     assert (lakebase.status()["term"], lakebase.pods()) == before
+    assert api_server.leader() == standby.name
+    assert leader.process.stop() == 0, "kopf has not kept the signals"
 
 
 @pytest.mark.promise("When the operator's leader hangs or dies, another replica finishes the failover")

@@ -9,7 +9,7 @@ from lakebase_testing.kubernetes import CommandFailed, Lakebase, Writer, control
 from lakebase_testing.waiting import hold
 
 AWAY_SECONDS = 60.0
-"""Longer than both timeouts: the operator exits after 10 s, and nodes count as unreachable after 50 s."""
+"""Longer than both timeouts: the operator stops leading after 7 s, and nodes count as unreachable after 50 s."""
 PAUSE_MS_MAX = 15_000
 """Longest allowed pause in writes. Nodes are busy when all components reconnect to the API server at once."""
 MANIFESTS = "/etc/kubernetes/manifests"

@@ -10,8 +10,8 @@ import pytest
 import yaml
 from aiohttp import web
 
-from lakebase_operator.handlers import Fleet
-from lakebase_operator.platform.kubernetes.api import Api
+from lakebase_operator.handlers import Fleet, kopf_settings, wait_for_definition
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.settings import read_settings
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, Handler, served
@@ -121,3 +121,46 @@ def test_a_deleted_namespace_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) 
             assert names(fleet) == {"demo"}
 
     asyncio.run(start())
+
+
+def test_a_former_leader_starts_nothing_and_sends_nothing() -> None:
+    """kopf delivers events while it stops, and a cancelled step may write in a `finally`."""
+    store = ApiInMemory()
+
+    async def lose() -> None:
+        async with looked_after(store.answer) as fleet:
+            await fleet.close()
+            await fleet.seen(lakebase("u"), False)
+            assert names(fleet) == set()
+        async with served(store.answer) as access:
+            api = Api(access)
+            of_lakebase = api.counting(lambda _: None)
+            await api.close()
+            with pytest.raises(ApiFailed, match="not sent"):
+                await of_lakebase.create(lakebase("u"))
+
+    asyncio.run(lose())
+    assert store.objects == {}
+
+
+def test_kopf_does_not_kill_a_replica_that_has_stopped_it() -> None:
+    """By default it sends SIGKILL ten minutes later, which no test of a lost lease waits for."""
+    assert kopf_settings().process.ultimate_exiting_timeout is None
+
+
+def test_a_definition_that_is_installed_after_the_operator_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without its scans, kopf would never see a lakebase."""
+    monkeypatch.setattr("lakebase_operator.handlers._RETRY_SECONDS", 0)
+    statuses = [404, 404, 200]
+
+    async def answer(_: web.BaseRequest) -> web.StreamResponse:
+        return web.json_response({"items": []}, status=statuses.pop(0))
+
+    async def wait() -> None:
+        async with served(answer) as access:
+            api = Api(access)
+            await wait_for_definition(api, "")
+            await api.close()
+
+    asyncio.run(wait())
+    assert statuses == []

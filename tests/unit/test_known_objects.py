@@ -1,7 +1,9 @@
 """The operator's object cache: it holds only what is needed, no secret data, and no deleted objects."""
 
 import asyncio
+import json
 import logging
+import tracemalloc
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
@@ -71,8 +73,46 @@ def test_a_budget_is_fetched_whole_and_cached_with_its_selector() -> None:
     found = asyncio.run(whole())
 
     assert found is not None
-    assert found == {"kind": BUDGET, "metadata": metadata(found), "selector": selector}
+    assert found == {"kind": BUDGET, "metadata": metadata(found), "selector": selector, "limits": {}}
     assert ["PartialObjectMetadata" in each for each in accepted] == [False, False]
+
+
+def test_budgets_of_others_take_little_memory_however_large_they_are() -> None:
+    """Regression: all budgets of the cluster came in one answer, and were kept with their annotations."""
+    store, count = ApiInMemory(), 1000
+
+    def budget(number: int) -> Object:
+        meta = {"name": f"b{number}", "namespace": "shop", "uid": str(number), "resourceVersion": "1"}
+        spec = {"maxUnavailable": 1, "selector": {"matchLabels": {"app": f"b{number}"}}}
+        return {"metadata": {**meta, "annotations": {"note": "x" * 20_000}}, "spec": spec}
+
+    async def answer(request: web.BaseRequest) -> web.StreamResponse:
+        if "watch" in request.query or not request.path.endswith("/poddisruptionbudgets"):
+            return await store.answer(request)
+        begin = int(request.query.get("continue", 0))
+        end = begin + int(request.query.get("limit", count))
+        meta = {"resourceVersion": "1", "continue": str(end) if end < count else ""}
+        return web.Response(text=json.dumps({"items": [*map(budget, range(begin, end))], "metadata": meta}))
+
+    async def whole() -> tuple[int, int]:
+        async with served(answer) as access:
+            api = Api(access)
+            objects = Objects(api, ["shop"], lambda found, is_gone: None)
+            tracemalloc.start()
+            watching = asyncio.create_task(objects.run())
+            await objects.ready()
+            measured = tracemalloc.get_traced_memory()
+            tracemalloc.stop()
+            watching.cancel()
+            await asyncio.wait({watching})
+            await api.close()
+            assert len(objects.all(BUDGET)) == count
+            return measured
+
+    kept, peak = asyncio.run(whole())
+
+    # The budgets have 20 MB. The figures include this test's server, with its last page.
+    assert (kept < 8e6, peak < 20e6) == (True, True), (kept, peak)
 
 
 def test_pods_are_cached_without_managed_fields() -> None:

@@ -68,7 +68,7 @@ def test_a_large_cluster_is_listed_in_pages_and_rarely_and_a_new_node_is_read_al
     pages: list[int] = []
 
     async def answer(request: web.BaseRequest) -> web.StreamResponse:
-        if "limit" not in request.query:
+        if request.query["fieldSelector"]:
             return web.json_response({"items": [node("d1")] * (request.query["fieldSelector"] == "metadata.name=d1")})
         begin = int(request.query.get("continue", "0"))
         end = begin + int(request.query["limit"])

@@ -20,6 +20,7 @@ from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport, PageServerReport
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.rounds import Rounds, TimeShare
+from lakebase_operator.tasks import cancel
 
 
 class Watched:
@@ -301,3 +302,29 @@ def test_events_are_recorded_after_a_slow_status_write(monkeypatch: pytest.Monke
 
     asyncio.run(whole())
     assert [event.reason for event in recorded] == ["FailoverStarted"]
+
+
+def test_steps_that_a_round_waits_for_end_with_the_rounds() -> None:
+    """Regression: only the steps of earlier rounds were cancelled, so a former leader went on with those of its last."""
+    begun, cancelled = asyncio.Event(), asyncio.Event()
+
+    class Hanging(Watched):
+        async def apply(self, cluster: Declared, step: Step) -> Outcome:
+            begun.set()
+            try:
+                return await asyncio.Future[Outcome]()
+            finally:
+                cancelled.set()
+
+    def planner(_: Declared, __: Observed) -> Plan:
+        return Plan(ClusterStatus(), steps=(WriteStatus(None, ClusterStatus()),))
+
+    async def whole() -> None:
+        rounds = Rounds(Hanging(), planner, Metrics(CollectorRegistry()), lambda event: None)
+        making = asyncio.create_task(rounds.make(demo))
+        await begun.wait()
+        await cancel(making)
+        rounds.close()
+        await asyncio.wait_for(cancelled.wait(), 10)
+
+    asyncio.run(whole())

@@ -150,10 +150,6 @@ metadata:
   name: lakebase-operator
   labels: {{- include "lakebase-operator.labels" . | nindent 4 }}
 rules: {{- include "lakebase-operator.rules" . | nindent 2 }}
-  # kopf watches CRDs, to notice definitions that are installed or changed later.
-  - apiGroups: [apiextensions.k8s.io]
-    resources: [customresourcedefinitions]
-    verbs: [list, watch]
   # To see which nodes are cordoned, so that a primary can move before its node is drained; which are down, so that a
   # page server does not wait for one; and their zones and taints, to spread safekeepers.
   - apiGroups: [""]

@@ -5,6 +5,7 @@ need a finalizer, which would block deletions while no operator runs, and they r
 """
 
 import asyncio
+import gc
 import itertools
 import logging
 import os
@@ -12,6 +13,7 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
+from http import HTTPStatus
 from typing import cast
 
 import kopf
@@ -27,7 +29,7 @@ from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.access import access_to
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.api import PAGE_OBJECTS, Api, ApiFailed
 from lakebase_operator.platform.kubernetes.branch_reconciler import BranchReconciler
 from lakebase_operator.platform.kubernetes.custom_resources import OVER, owner_of
 from lakebase_operator.platform.kubernetes.database_objects import LABEL as LABEL_DATABASE
@@ -47,10 +49,11 @@ from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.measurements import Measurements, measure, read_port
 from lakebase_operator.platform.rounds import TimeShare
 from lakebase_operator.platform.top_statements import statements_for_page
-from lakebase_operator.resources.kubernetes.meta import BRANCH, DATABASE, Object
+from lakebase_operator.resources.kubernetes.meta import BRANCH, DATABASE, LAKEBASE, Object
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port
 from lakebase_operator.summary.situation import Situation
+from lakebase_operator.tasks import cancel
 from lakebase_operator.ui.loopback_listener import serve
 from lakebase_operator.ui.routes_and_headers import Documents
 from lakebase_operator.ui.state_json import document
@@ -62,6 +65,8 @@ _log = logging.getLogger("lakebase.operator")
 # Timeout of kopf's requests; its default of five minutes would be an outage.
 _REQUEST_SECONDS = 10
 _RETRY_SECONDS = 3.0
+# Reconcilers stop within milliseconds. If one does not, the process ends, and Kubernetes restarts it.
+_CLOSE_SECONDS = 30.0
 _VANISHED_SECONDS = 60.0
 _REMOVAL_SECONDS = 10.0
 _STRAYS_SECONDS = 3.0
@@ -159,6 +164,8 @@ class Fleet(Collector):
         await report_strays(self._api, self.objects, self._settings.namespaces, self._reconcilers.__contains__)
 
     def _start(self, key: tuple[str, str], found: Object) -> None:
+        if self._is_closed:
+            return
         _log.info("reconciling %s/%s", *key)
         namespace, cluster = key
         family = Family(
@@ -309,6 +316,9 @@ class Fleet(Collector):
         for task in tasks:
             task.cancel()
         tasks |= self._ending
+        # A later event must not cancel a reconciler again, in the middle of its cleanup.
+        self._reconcilers.clear()
+        self._branches.clear()
         if tasks:
             await asyncio.wait(tasks)
 
@@ -333,47 +343,50 @@ def run() -> int:
     logging.getLogger("kopf").setLevel(logging.WARNING)
     # An operator that runs out of descriptors cannot connect, and every primary would look dead.
     raise_open_files_limit()
-    try:
-        return asyncio.run(_run())
-    except* LeadershipLost as lost:
-        _log.error("%s: exiting, to be restarted", lost.exceptions[0])
-    return 1
+    asyncio.run(_run())
+    return 0
 
 
-async def _run() -> int:
+async def _run() -> None:
     access = find_access()
     settings = read_settings(access.namespace)
-    # The lease has its own client, so renewals never queue behind other requests: a late renewal ends the process.
-    api, lease_api = Api(access), Api(access)
+    # The lease has its own client, so renewals never queue behind other requests: a late renewal ends the leadership.
+    lease_api = Api(access)
     address = settings.pod_ip and join_address(settings.pod_ip, settings.metrics_port)
     lease = Lease(lease_api, settings.namespace, settings.identity, address)
+    api = Api(access)
     fleet = Fleet(api, settings)
     watchdog, ending = asyncio.create_task(guard()), asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, ending.set)
+    _end_at_signals(ending)
     registry = CollectorRegistry()
     MetricsServer(settings.metrics_port, registry).start("metrics")
     try:
         if settings.has_ui:
             documents: Documents = {
                 "state": lambda chosen: _document(fleet, lease, settings, chosen),
-                "history": history_for_page(fleet.page_servers),
-                "statements": statements_for_page(fleet.primary),
+                "history": history_for_page(lambda name: fleet.page_servers(name)),  # noqa: PLW0108  # `fleet` is replaced.
+                "statements": statements_for_page(lambda name: fleet.primary(name)),  # noqa: PLW0108  # `fleet` is replaced.
             }
             serve(UI_PORT, documents)
-        if not await _until(ending, lease.acquire()):
-            return 0
-        registry.register(fleet)
-        try:
-            await _until(ending, _lead(fleet, lease, settings, access, ending))
-        finally:
-            await fleet.close()
-        await lease.release()
+        while not ending.is_set() and await _until(ending, lease.acquire()):
+            registry.register(fleet)
+            if await _lead(fleet, api, lease, settings, access, ending):
+                await lease.release()
+            registry.unregister(fleet)
+            # Another leader may change anything meanwhile, so the next leadership begins as a new process would.
+            api = Api(access)
+            fleet = Fleet(api, settings)
+            # The former fleet is full of cycles, and the memory limit has no room for two.
+            gc.collect()
     finally:
         watchdog.cancel()
         await api.close()
         await lease_api.close()
-    return 0
+
+
+def _end_at_signals(ending: asyncio.Event) -> None:
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, ending.set)
 
 
 def _document(fleet: Fleet, lease: Lease, settings: Settings, chosen: str) -> str:
@@ -384,27 +397,44 @@ def _document(fleet: Fleet, lease: Lease, settings: Settings, chosen: str) -> st
 async def _until(ending: asyncio.Event, work: Coroutine[None, None, None]) -> bool:
     """Runs `work` until it finishes or `ending` is set; returns whether it finished."""
     task, end = asyncio.ensure_future(work), asyncio.ensure_future(ending.wait())
-    await asyncio.wait({task, end}, return_when=asyncio.FIRST_COMPLETED)
-    end.cancel()
-    if task.done():
-        task.result()
-        return True
-    task.cancel()
-    await asyncio.wait({task})
-    return False
+    try:
+        await asyncio.wait({task, end}, return_when=asyncio.FIRST_COMPLETED)
+        is_finished = task.done()
+    finally:
+        end.cancel()
+        await cancel(task)
+    return is_finished
 
 
-async def _lead(fleet: Fleet, lease: Lease, settings: Settings, access: Access, ending: asyncio.Event) -> None:
+async def _lead(
+    fleet: Fleet, api: Api, lease: Lease, settings: Settings, access: Access, ending: asyncio.Event
+) -> bool:
+    """Leads until `ending` is set or the lease is lost, and closes the fleet and its client. Returns whether the lease is held."""
+    is_held = True
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(lease.keep())
-        tasks.create_task(fleet.objects.run())
-        if settings.reads_nodes:
-            tasks.create_task(fleet.nodes.run())
-        tasks.create_task(_watch(fleet, settings, access, ending))
-        tasks.create_task(_every(_VANISHED_SECONDS, fleet.forget_vanished))
-        tasks.create_task(_every(_TURNS_SECONDS, fleet.count_turns))
-        tasks.create_task(_every(_REMOVAL_SECONDS, fleet.remove_objects))
-        tasks.create_task(_every(_STRAYS_SECONDS, fleet.report_stray_databases))
+        work = [
+            fleet.objects.run(),
+            *([fleet.nodes.run()] if settings.reads_nodes else []),
+            _every(_VANISHED_SECONDS, fleet.forget_vanished),
+            _every(_TURNS_SECONDS, fleet.count_turns),
+            _every(_REMOVAL_SECONDS, fleet.remove_objects),
+            _every(_STRAYS_SECONDS, fleet.report_stray_databases),
+        ]
+        running = [tasks.create_task(each) for each in work]
+        watch = tasks.create_task(_watch(fleet, api, settings, access, ending))
+        try:
+            await _until(ending, lease.keep())
+        except LeadershipLost as lost:
+            _log.warning("no longer leads: %s", lost)
+            is_held = False
+        finally:
+            for task in running:
+                task.cancel()
+            # Both at once: a cancelled step may still write in a `finally`, which a closed client refuses.
+            await asyncio.wait_for(asyncio.gather(api.close(), fleet.close()), _CLOSE_SECONDS)
+            # Last, because kopf takes its time to stop, and then cancels every task that is younger than itself.
+            watch.cancel()
+    return is_held
 
 
 async def _every(seconds: float, work: Callable[[], Awaitable[None]]) -> None:
@@ -425,8 +455,45 @@ async def log_in(access: Access) -> kopf.AiohttpSession:
     return kopf.AiohttpSession(server=where, default_namespace=access.namespace, aiohttp_session=access.connect())
 
 
-async def _watch(fleet: Fleet, settings: Settings, access: Access, ending: asyncio.Event) -> None:
-    """Runs kopf, which passes LakebaseCluster events to the fleet. kopf takes over signal handling and returns on a signal."""
+async def wait_for_definition(api: Api, namespace: str) -> None:
+    """Returns once the API server has the kind LakebaseCluster. kopf looks for it only at its start."""
+    was_missing = False
+    while await _lacks_definition(api, namespace):
+        if not was_missing:
+            _log.warning("no lakebase is managed until crds/ is installed")
+        was_missing = True
+        await asyncio.sleep(_RETRY_SECONDS)
+    # kopf reads the list of API groups, which follows a new definition with some delay.
+    await asyncio.sleep(_RETRY_SECONDS if was_missing else 0)
+
+
+async def _lacks_definition(api: Api, namespace: str) -> bool:
+    try:
+        await api.list(LAKEBASE, namespace, "", only_metadata=True, limit=1)
+    except ApiFailed as error:
+        # kopf retries after all other errors.
+        return error.status == HTTPStatus.NOT_FOUND
+    return False
+
+
+def kopf_settings() -> kopf.OperatorSettings:
+    """Returns settings with which kopf reads nothing but LakebaseClusters, and never ends the process."""
+    found = kopf.OperatorSettings()
+    found.networking.request_timeout = _REQUEST_SECONDS
+    # kopf would give up after a minute, as when a watched namespace is deleted, and its watch is refused.
+    found.networking.error_backoffs = itertools.repeat(_RETRY_SECONDS)
+    # kopf would kill the process ten minutes after it was stopped, although this replica follows or leads again.
+    found.process.ultimate_exiting_timeout = None
+    found.posting.enabled = False
+    # A scan lists all CustomResourceDefinitions of the cluster. 80 MB of them take 360 MiB.
+    found.scanning.disabled = True
+    found.watching.chunk_size = PAGE_OBJECTS
+    return found
+
+
+async def _watch(fleet: Fleet, api: Api, settings: Settings, access: Access, ending: asyncio.Event) -> None:
+    """Runs kopf, which passes LakebaseCluster events to the fleet, until cancelled."""
+    await wait_for_definition(api, next(iter(settings.namespaces), ""))
     registry = kopf.OperatorRegistry()
 
     async def seen(event: kopf.RawEvent, **_: object) -> None:
@@ -438,20 +505,17 @@ async def _watch(fleet: Fleet, settings: Settings, access: Access, ending: async
 
     kopf.on.event(naming.API_GROUP, naming.API_VERSION, "lakebaseclusters", registry=registry)(seen)
     kopf.on.login(registry=registry)(login)
-    kopf_settings = kopf.OperatorSettings()
-    kopf_settings.networking.request_timeout = _REQUEST_SECONDS
-    if settings.namespaces:
-        # If one of them is deleted, its watch is refused. After a minute of that, kopf would end the process.
-        kopf_settings.networking.error_backoffs = itertools.repeat(_RETRY_SECONDS)
-    kopf_settings.posting.enabled = False
-    kopf_settings.scanning.disabled = bool(settings.namespaces)
     # Without this, kopf looks up the name of the process's user, and fails if the cluster chose a user ID that has no name.
     os.environ.setdefault("POD_ID", settings.identity)
-    await kopf.operator(
+    older = asyncio.all_tasks()
+    tasks = await kopf.spawn_tasks(
         registry=registry,
-        settings=kopf_settings,
+        settings=kopf_settings(),
         standalone=True,
         clusterwide=not settings.namespaces,
         namespaces=settings.namespaces,
     )
+    # kopf has taken the signals, and would keep them after it has stopped.
+    _end_at_signals(ending)
+    await kopf.run_tasks(tasks, ignored=older)
     ending.set()

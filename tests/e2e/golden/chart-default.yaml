@@ -217,13 +217,6 @@ rules:
   - list
   - create
 - apiGroups:
-  - apiextensions.k8s.io
-  resources:
-  - customresourcedefinitions
-  verbs:
-  - list
-  - watch
-- apiGroups:
   - ''
   resources:
   - nodes

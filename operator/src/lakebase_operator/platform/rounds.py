@@ -230,7 +230,12 @@ class Rounds:
                 begun.append((step, asyncio.ensure_future(self._run_step(cluster, step))))
         awaited = [task for step, task in begun if not isinstance(step, _Unawaited)]
         if awaited:
-            await asyncio.wait(awaited, timeout=_APPLY_SECONDS)
+            try:
+                await asyncio.wait(awaited, timeout=_APPLY_SECONDS)
+            except asyncio.CancelledError:
+                # `close` must cancel these, too: the operator has lost its lease, or the lakebase was deleted.
+                self._pending += begun
+                raise
         self._pending = [pair for pair in (*self._pending, *begun) if not pair[1].done()]
         writes = [task for step, task in begun if isinstance(step, WriteStatus)]
         if not writes:

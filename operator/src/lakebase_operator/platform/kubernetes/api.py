@@ -25,6 +25,8 @@ from lakebase_operator.resources.kubernetes.meta import KINDS, Object
 
 REQUEST_SECONDS = 10.0
 """Connect and read timeout of every request except watches. Even a busy API server answers within a second."""
+PAGE_OBJECTS = 100
+"""Objects in one page of a list: about a megabyte, whose parsing holds up neither a failover nor the lease."""
 _CONNECTIONS_MAX = 64
 """Concurrent requests, not counting watches; further requests wait."""
 _SUCCESS = range(200, 300)
@@ -74,9 +76,12 @@ class Api:
         self._request_slots = asyncio.Semaphore(_CONNECTIONS_MAX)
         self._wrote: Callable[[str], None] = lambda _: None
         self._clock = Clock()
+        # An object, so that the copies of `counting` share it.
+        self._closed = asyncio.Event()
 
     async def close(self) -> None:
-        """Ends all connections."""
+        """Ends all connections. Later requests fail, also those of the clients from `counting`."""
+        self._closed.set()
         await self._client.close()
 
     def now(self) -> datetime:
@@ -102,24 +107,45 @@ class Api:
             raise
 
     async def list(
-        self, kind: str, namespace: str, selector: str, *, fields: str = "", only_metadata: bool = False
+        self,
+        kind: str,
+        namespace: str,
+        selector: str,
+        *,
+        fields: str = "",
+        only_metadata: bool = False,
+        limit: int = 0,
+        after: str = "",
     ) -> Object:
-        """Lists the objects that match the label and field selectors; an empty namespace means all. Raises: ApiFailed."""
+        """Lists the objects that match the label and field selectors; an empty namespace means all. Raises: ApiFailed.
+
+        limit: the most objects, or 0 for all; after: the `continue` of the page before.
+        """
         headers = _METADATA_OF_LIST if only_metadata else None
         parameters = {"labelSelector": selector, "fieldSelector": fields}
+        parameters |= {name: str(value) for name, value in (("limit", limit), ("continue", after)) if value}
         listed = await self._request("GET", KINDS[kind].path(namespace), parameters, headers=headers)
         # An empty list of metadata comes as null.
         return {**listed, "items": listed["items"] or []}
 
-    async def pages(self, kind: str, size: int) -> AsyncIterator[Object]:
-        """Yields all objects of a kind, which it lists `size` at a time. Raises: ApiFailed."""
-        parameters = {"labelSelector": "", "fieldSelector": "", "limit": str(size)}
+    async def pages(
+        self,
+        kind: str,
+        namespace: str = "",
+        selector: str = "",
+        *,
+        fields: str = "",
+        only_metadata: bool = False,
+        limit: int = PAGE_OBJECTS,
+    ) -> AsyncIterator[Object]:
+        """Yields the result of `list` in one or more pages, which all have the same `resourceVersion`. Raises: ApiFailed."""
+        after = ""
         while True:
-            listed = await self._request("GET", KINDS[kind].path(""), parameters)
-            for item in cast("list[Object]", listed["items"] or []):
-                yield item
-            parameters["continue"] = cast("dict[str, str]", listed.get("metadata") or {}).get("continue", "")
-            if not parameters["continue"]:
+            page = await self.list(
+                kind, namespace, selector, fields=fields, only_metadata=only_metadata, limit=limit, after=after
+            )
+            yield page
+            if not (after := cast("dict[str, str]", page.get("metadata") or {}).get("continue", "")):
                 return
 
     async def apply(self, document: Object, *, dry_run: bool = False) -> Object:
@@ -220,6 +246,8 @@ class Api:
         headers: Mapping[str, str] | None,
         silence_seconds: float,
     ) -> aiohttp.ClientResponse:
+        if self._closed.is_set():
+            raise ApiFailed(0, "", f"{method} {path}: not sent, because the operator no longer leads")
         connections = self._client.rest_client
         if connections.pool_manager is None:
             # The client's own session lacks impersonation and resends a PUT. Created on first use: it binds to the event loop.
@@ -243,6 +271,11 @@ def key_of(document: Object) -> tuple[str, str, str]:
     """Returns kind, namespace and name of an object."""
     meta = cast("dict[str, str]", document["metadata"])
     return str(document["kind"]), meta["namespace"], meta.get("name", "")
+
+
+def items_of(listed: Object) -> list[Object]:
+    """Returns the objects of a list, or of one of its pages."""
+    return cast("list[Object]", listed["items"])
 
 
 def _pause_seconds(response: aiohttp.ClientResponse) -> float:

@@ -68,6 +68,7 @@ class Lease:
     async def acquire(self) -> None:
         """Returns when this replica leads."""
         _log.info("waits for the lease %s/%s", self._namespace, NAME)
+        self.holder = ""
         while True:
             try:
                 if await self._try():

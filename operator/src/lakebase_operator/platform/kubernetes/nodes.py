@@ -6,14 +6,15 @@ Nodes are cluster-scoped. An operator restricted to some namespaces may not list
 import asyncio
 import json
 import logging
+import sys
 import time
 from collections import Counter
 from collections.abc import Mapping
-from typing import cast
+from dataclasses import replace
 
 from lakebase_operator.api.cluster import Overlay
 from lakebase_operator.plan.model import Location
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed, items_of
 from lakebase_operator.platform.kubernetes.watch_cache import conditions, metadata
 from lakebase_operator.resources.kubernetes.eligible_nodes import Node, admits, node_from
 from lakebase_operator.resources.kubernetes.meta import Object
@@ -27,8 +28,6 @@ _SUSPECT_SECONDS = 120.0
 """How long a node is polled after the last question about it. The rounds of a lakebase are at most 45 s apart."""
 _LISTED_PER_SECOND = 5
 """All nodes are listed at this mean rate at most: with each poll in a cluster of 50, and every 200 s in one of 1,000."""
-_PAGE_NODES = 100
-"""About a megabyte, whose parsing holds up no failover."""
 _ROOM_PER_ZONE = 6
 """One more node than a lakebase has safekeepers. Further ones would only slow each plan."""
 
@@ -113,23 +112,28 @@ class Nodes:
         """Lists the cordoned nodes once, reads those that were asked about, and lists all if that is due. Raises: ApiFailed."""
         oldest = time.monotonic() - _SUSPECT_SECONDS
         self._asked_at = {name: at for name, at in self._asked_at.items() if at > oldest}
-        listed = await self._api.list("Node", "", "", fields="spec.unschedulable=true", only_metadata=True)
-        self.cordoned = frozenset(str(metadata(node)["name"]) for node in cast("list[Object]", listed["items"]))
+        pages = self._api.pages("Node", fields="spec.unschedulable=true", only_metadata=True)
+        self.cordoned = frozenset([str(metadata(node)["name"]) async for page in pages for node in items_of(page)])
         # Observers add names during the requests, hence the copy.
         self._down = frozenset([name for name in tuple(self._asked_at) if await self._read_is_down(name)])
         new, self._new = self._new, set()
         if self._all is None or time.monotonic() >= self._next_list_at:
-            listed_nodes = [node_from(node) async for node in self._api.pages("Node", _PAGE_NODES)]
+            listed_nodes = [_compact(node) async for page in self._api.pages("Node") for node in items_of(page)]
             self._all, self._room = {node.name: node for node in listed_nodes}, {}
             self._next_list_at = time.monotonic() + len(listed_nodes) / _LISTED_PER_SECOND
-        elif added := {name: node_from(node) for name in new for node in await self._read(name)}:
+        elif added := {name: _compact(node) for name in new for node in await self._read(name)}:
             self._all, self._room = self._all | added, {}
 
     async def _read(self, name: str) -> list[Object]:
         """Returns the node, if it exists. The chart grants `list` on nodes, but not `get`."""
-        listed = await self._api.list("Node", "", "", fields=f"metadata.name={name}")
-        return cast("list[Object]", listed["items"])
+        return items_of(await self._api.list("Node", "", "", fields=f"metadata.name={name}"))
 
     async def _read_is_down(self, name: str) -> bool:
         ready = (conditions(node).get("Ready") for node in await self._read(name))
         return any(each is not None and each["status"] != "True" for each in ready)
+
+
+def _compact(document: Object) -> Node:
+    """Reads a Node so that it shares the texts of its labels with the others. A node of a cloud has dozens, nearly all common."""
+    node = node_from(document)
+    return replace(node, labels={sys.intern(key): sys.intern(value) for key, value in node.labels.items()})

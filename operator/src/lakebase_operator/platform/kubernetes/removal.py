@@ -12,7 +12,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, DeletionPolicy
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed, items_of
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.ownership import is_left_over
 from lakebase_operator.platform.kubernetes.settings import Settings
@@ -124,9 +124,9 @@ async def _is_anything_left(api: Api, objects: Objects, settings: Settings, owne
         return True
     # Check all lakebases, whatever their names: a copy restored from a backup uses the same object storage.
     for namespace in settings.namespaces or ("",):
-        listed = await api.list("LakebaseCluster", namespace, "")
-        if any(_has(found, remains) for found in cast("list[Object]", listed["items"])):
-            return True
+        async for page in api.pages("LakebaseCluster", namespace):
+            if any(_has(found, remains) for found in items_of(page)):
+                return True
     return False
 
 

@@ -19,7 +19,7 @@ from typing import cast
 import aiohttp
 
 from lakebase_operator import naming
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed, key_of
+from lakebase_operator.platform.kubernetes.api import PAGE_OBJECTS, Api, ApiFailed, items_of, key_of
 from lakebase_operator.resources.kubernetes.drift import is_as_applied
 from lakebase_operator.resources.kubernetes.meta import BRANCH, DATABASE, Object, owner_key
 
@@ -28,7 +28,10 @@ _log = logging.getLogger("lakebase.operator")
 SELECTOR = f"{naming.LABEL_MANAGER}={naming.MANAGER}"
 KINDS = ("Pod", "PersistentVolumeClaim", "Service", "EndpointSlice", "Safekeeper", "PageServerShard", "Compute")
 BUDGET = "PodDisruptionBudget"
-"""Those of users are cached, too, under the owner "". Each has its `selector` beside its metadata."""
+"""Those of users are cached, too, under the owner "". Each has its `selector` and its `limits` beside its metadata."""
+_BUDGET_LIMITS = ("minAvailable", "maxUnavailable")
+_IDENTITY = ("name", "namespace", "uid", "resourceVersion", "ownerReferences")
+"""All the metadata that is kept of a user's budget. A cluster may have thousands, and few of them select a compute."""
 METADATA_KINDS = ("ConfigMap", "Secret", BUDGET, "NetworkPolicy")
 """Only metadata is cached for these kinds, and a budget's selector: enough to know that an object exists, its hash, and whether
 it was edited. All but Secrets are fetched whole.
@@ -157,7 +160,15 @@ class Objects:
         # Do not cache `managedFields`: it is half of an object's size, and is needed only once, to detect edits by other clients.
         kept: Object = {"metadata": {name: value for name, value in metadata(found).items() if name != "managedFields"}}
         if key[0] == BUDGET:
-            kept["selector"] = cast("Object", found.get("spec") or {}).get("selector")
+            spec = cast("Object", found.get("spec") or {})
+            kept["selector"] = spec.get("selector")
+            kept["limits"] = {name: spec[name] for name in _BUDGET_LIMITS if name in spec}
+        if is_budget_of_user(found):
+            meta = metadata(found)
+            kept["metadata"] = {name: meta[name] for name in _IDENTITY if name in meta}
+            if owner_key(labels(found)):
+                # One of the operator's may have lost only the label of its manager.
+                metadata(kept)["labels"] = labels(found)
         self._forget(key)
         stored = self._cache[key] = {"kind": key[0], **kept} if key[0] in METADATA_KINDS else {**found, **kept}
         self._by_lakebase.setdefault(_owner(stored), {})[key] = stored
@@ -210,10 +221,17 @@ class Objects:
 
     async def _list(self, kind: str, namespace: str) -> None:
         """Replaces the cached objects of a kind, except those created while the list was in flight."""
-        listed = await self._api.list(kind, namespace, _selector(kind), only_metadata=kind == _SECRETS)
-        items = cast("list[Object]", listed["items"])
-        present = {str(metadata(item)["uid"]) for item in items}
-        synced = self._synced_version[kind, namespace] = version(listed)
+        # Branches and Databases come in one piece: nothing waits for their list, so a part could pass for the whole.
+        limit, present, synced = 0 if kind in _OF_USERS else PAGE_OBJECTS, set[str](), 0
+        async for page in self._api.pages(
+            kind, namespace, _selector(kind), only_metadata=kind == _SECRETS, limit=limit
+        ):
+            synced = version(page)
+            for item in items_of(page):
+                present.add(str(metadata(item)["uid"]))
+                # Items of a list response lack `kind`.
+                self._store({**item, "kind": kind})
+        self._synced_version[kind, namespace] = synced
         gone = [
             known
             for (of_kind, where, _), known in self._cache.items()
@@ -222,9 +240,6 @@ class Objects:
             and metadata(known)["uid"] not in present
             and version(known) <= synced
         ]
-        for item in items:
-            # Items of a list response lack `kind`.
-            self._store({**item, "kind": kind})
         for known in gone:
             self._drop(known)
         self._current.add((kind, namespace))
