@@ -9,7 +9,7 @@ import pytest
 
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_testing.examples import example_field
-from lakebase_testing.kubernetes import Document, Lakebase, wait_for
+from lakebase_testing.kubernetes import CommandFailed, Document, Lakebase, wait_for
 from lakebase_testing.waiting import hold
 from simulated_nodes.api_server import ApiServer
 from simulated_nodes.direct_namespace import DirectNamespace
@@ -102,12 +102,31 @@ def test_deleted_object_is_recreated(lakebase: Lakebase, shared: DirectNamespace
     assert lakebase.pods() == present
 
 
-def test_the_computes_budget_steps_aside_for_a_users(lakebase: Lakebase, shared: DirectNamespace) -> None:
-    """Kubernetes refuses every eviction of a pod that has two."""
+def test_the_computes_budget_steps_aside_for_a_users(
+    api_server: ApiServer, lakebase: Lakebase, shared: DirectNamespace
+) -> None:
+    """Kubernetes refuses every eviction of a pod that has two. Regression: `maxUnavailable: 1` let it evict both computes."""
     selector = f"--selector=lakebase.dev/cluster={lakebase.name},app.kubernetes.io/component=compute"
+    computes = lakebase.namespace.kubectl(
+        "get", "pods", selector, "--output=jsonpath={.items[*].metadata.name}"
+    ).split()
+
+    def is_evictable(pod: str) -> bool:
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        try:
+            api_server.request("POST", f"/api/v1/namespaces/{shared.name}/pods/{pod}/eviction?dryRun=All", eviction)
+        except CommandFailed as error:
+            assert "budget" in str(error).lower()  # noqa: PT017  # A refusal is one of two right answers.
+            return False
+        return True
+
     lakebase.namespace.kubectl("create", "poddisruptionbudget", "mine", selector, "--min-available=1")
     try:
         wait_for("the budget has gone", lambda: not uid(lakebase, "poddisruptionbudget/demo-computes"), 60)
+        limits = {"spec": {"minAvailable": None, "maxUnavailable": 1}}
+        lakebase.namespace.kubectl("patch", "pdb/mine", "--type=merge", "--patch", json.dumps(limits))
+        wait_for("one of the two can be evicted", lambda: sorted(map(is_evictable, computes)) == [False, True], 60)
+        assert "PodDisruptionBudget mine would let" in lakebase.namespace.kubectl("get", "events")
     finally:
         shared.remove("poddisruptionbudget", "mine")
 

@@ -2,12 +2,19 @@
 
 import asyncio
 from pathlib import Path
+from typing import cast
 
 import pytest
 
 from lakebase_operator import naming
-from lakebase_operator.plan.model import Result
-from lakebase_operator.platform.kubernetes.compute_budget import ALONE_SECONDS_MAX, REFUSED_SECONDS, ComputeBudget
+from lakebase_operator.plan.model import Event, Result
+from lakebase_operator.platform.kubernetes.compute_budget import (
+    ALONE_SECONDS_MAX,
+    HOLD_SECONDS_MAX,
+    OVERLAP_SECONDS,
+    REFUSED_SECONDS,
+    ComputeBudget,
+)
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes import meta
@@ -23,7 +30,10 @@ def put_compute(store: ApiInMemory, name: str, *, is_ready: bool = True) -> None
     """Stores the pod of a compute."""
     status = {"conditions": [{"type": "Ready", "status": str(is_ready)}]}
     named = meta.metadata(OWNER, name, role="compute", member=name)
-    store.write(f"{SHOP}/pods/{name}", {"kind": "Pod", "metadata": named, "spec": {}, "status": status})
+    store.write(
+        f"{SHOP}/pods/{name}",
+        {"kind": "Pod", "metadata": named, "spec": {"nodeName": f"node-of-{name}"}, "status": status},
+    )
 
 
 def two_computes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ApiInMemory:
@@ -45,10 +55,11 @@ def has_budget_after_round(store: ApiInMemory, **spec: object) -> bool:
     return "ownerReferences" in metadata(store.objects.get(OURS, {"metadata": {}}))
 
 
-def users_budget(store: ApiInMemory, name: str, selector: Object | None) -> None:
-    """Stores a user's budget, which has the lakebase's label."""
+def users_budget(store: ApiInMemory, name: str, selector: Object | None, **limits: int | str) -> None:
+    """Stores a user's budget, which has the lakebase's label. By default it has `minAvailable: 1`."""
     named = {"name": name, "namespace": "shop", "labels": OWNER.labels}
-    store.write(f"{BUDGETS}/{name}", {"kind": "PodDisruptionBudget", "metadata": named, "spec": {"selector": selector}})
+    spec = {"selector": selector, **(limits or {"minAvailable": 1})}
+    store.write(f"{BUDGETS}/{name}", {"kind": "PodDisruptionBudget", "metadata": named, "spec": spec})
 
 
 def role_is(operator: str, *values: str) -> Object:
@@ -81,6 +92,74 @@ def test_the_computes_budget_steps_aside_for_a_users(
 
     store.remove(f"{BUDGETS}/mine")
     assert has_budget_after_round(store)
+
+
+def held(store: ApiInMemory) -> list[str]:
+    """The computes that the operator's budget names."""
+    spec = cast("dict[str, dict[str, list[dict[str, list[str]]]]]", store.objects.get(OURS, {}).get("spec"))
+    return spec["selector"]["matchExpressions"][0]["values"] if spec else []
+
+
+@pytest.mark.parametrize(
+    ("replicas", "limits", "selects_all", "is_held"),
+    [
+        (1, {"maxUnavailable": 1}, False, True),
+        (1, {"maxUnavailable": "10%"}, False, True),
+        (1, {"maxUnavailable": 0}, False, False),
+        (2, {"maxUnavailable": 1}, False, False),
+        (2, {"maxUnavailable": "51%"}, False, True),
+        (1, {"minAvailable": "50%"}, False, False),
+        (1, {"minAvailable": "0%"}, False, True),
+        (1, {"minAvailable": 0}, False, False),
+        (1, {"minAvailable": 1}, True, True),
+        (1, {"minAvailable": 2}, True, False),
+    ],
+)
+def test_one_compute_is_held_if_a_users_budget_would_let_all_go(
+    store: ApiInMemory, replicas: int, limits: dict[str, int | str], selects_all: bool, is_held: bool
+) -> None:
+    """Regression: `maxUnavailable: 1` let a drain take both computes. Kubernetes counts only the replicas as expected."""
+    for number in range(replicas + 1):
+        put_compute(store, f"demo-{number}")
+    # In a budget for the whole namespace, the compute of another lakebase counts as one that stays.
+    other = meta.metadata(meta.Owner("other", "shop", "o"), "other-0", role="compute", member="other-0")
+    store.write(f"{SHOP}/pods/other-0", {"kind": "Pod", "metadata": other})
+    users_budget(store, "mine", {} if selects_all else {"matchLabels": OWNER.labels}, **limits)
+
+    has_budget_after_round(store, compute={"replicas": replicas})
+
+    assert held(store) == (["demo-0"] if is_held else [])
+
+
+def test_the_hold_moves_on_without_a_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise one node could never be drained. It leaves a cordoned node at once, and any node after a while."""
+    store, events = two_computes(tmp_path, monkeypatch), list[Event]()
+    users_budget(store, "mine", {}, maxUnavailable=1)
+    first, second, both = ["demo-0"], ["demo-1"], ["demo-0", "demo-1"]
+    rounds: list[tuple[float, list[str], list[str]]] = [
+        (0, [], first),
+        (1, both, first),
+        (1, first, both),
+        (1, first, both),
+        (OVERLAP_SECONDS, first, second),
+        (1, [], second),
+        (HOLD_SECONDS_MAX, [], both),
+        (1, [], both),
+        (OVERLAP_SECONDS, [], first),
+    ]
+
+    async def drain() -> None:
+        async with scene(store) as found:
+            budget, now = ComputeBudget(found.platform.parts.writer), 0.0
+            budget.record = events.append
+            for pause, on_cordoned, expected in rounds:
+                now += pause
+                await budget.keep(read_manifest(found.found).spec, now, [f"node-of-{it}" for it in on_cordoned])
+                assert held(store) == expected, now
+
+    asyncio.run(drain())
+    assert [(it.reason, "mine" in it.message) for it in events] == [("BudgetUnsafe", True)]
+    assert not has_budget_after_round(store, paused=True), "nobody would move it"
 
 
 def test_computes_have_a_budget_only_while_one_can_take_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -81,7 +81,6 @@ NO_ROW_IN_OPERATOR = {
     "… cannot be started: …",
     "… is damaged: waiting for a route from the operator",
     "…: branches wait for their routes from the operator: …",
-    "…: exiting, to be restarted",
     "…: its state cannot be written until the disk has room: …",
     "…: process … is left over from an earlier run: killed",
 }

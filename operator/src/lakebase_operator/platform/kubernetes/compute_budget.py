@@ -1,19 +1,25 @@
 """Keeps the computes' PodDisruptionBudget, which steps aside for a user's own: Kubernetes evicts no pod that has two.
 
+If the user's budget would let a drain take all computes, as `maxUnavailable: 1` does with two, that rule is the only protection
+left. The operator's budget then *holds* one ready compute, by selecting only that, and moves on so that every drain can end.
+
 No step of a plan does this: it must also happen while the plan is stuck, and a refusal must not count as a member's trouble.
 """
 
 import asyncio
 import logging
-from collections.abc import Mapping
-from typing import cast
+import math
+from collections.abc import Callable, Collection, Sequence
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.plan.model import Event
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.ownership import is_kept
+from lakebase_operator.platform.kubernetes.pod_status import node_of
+from lakebase_operator.platform.kubernetes.users_budgets import is_waiver, keeps_a_compute, selected_pods, selects
 from lakebase_operator.platform.kubernetes.watch_cache import BUDGET, conditions, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.proxies import compute_budget
@@ -23,6 +29,13 @@ _log = logging.getLogger("lakebase.operator")
 
 ALONE_SECONDS_MAX = 300.0
 """The last ready compute keeps its budget this long, which is enough for a new node. Another one may never come."""
+HOLD_SECONDS_MAX = 300.0
+"""Then another compute is held. The operator may be unable to read nodes, and Karpenter does not cordon them."""
+OVERLAP_SECONDS = 2.0
+"""Both computes are held this long: the second may have been evicted just before, and the watch may not have said so yet."""
+_UNSAFE = "BudgetUnsafe"
+_WARNING_SECONDS = 3600.0
+"""Kubernetes keeps an event for an hour."""
 REFUSED_SECONDS = 300.0
 _FAILED_SECONDS = 10.0
 """The pauses after a write that was refused, as by a quota, and after one that has failed otherwise."""
@@ -39,62 +52,95 @@ class ComputeBudget:
         # Since when this operator has seen fewer than two ready computes.
         self._alone_since: float | None = None
         self._retry_at = 0.0
+        # The compute to hold, and since when this operator has seen it held.
+        self._chosen = ""
+        self._held_since: float | None = None
+        self._warned_at = -math.inf
+        self.record: Callable[[Event], None] = lambda _: None
+        """Posts an event."""
 
-    async def keep(self, spec: ClusterSpec, now: float) -> None:
-        """Writes or deletes the budget if that is due. A paused lakebase gets none written. now: monotonic, in seconds."""
-        is_wanted = self._is_wanted(spec, now)
+    async def keep(self, spec: ClusterSpec, now: float, cordoned: Collection[str] = ()) -> None:
+        """Writes or deletes the budget if that is due. A paused lakebase gets none written.
+
+        now: monotonic, in seconds; cordoned: names of nodes.
+        """
+        wanted = self._wanted(spec, now, cordoned)
         if now < self._retry_at:
             return
         try:
             async with asyncio.timeout(_WRITE_SECONDS):
-                if not is_wanted:
+                if wanted is None:
                     await self._writer.delete(BUDGET, self._name)
                 elif not spec.paused:
-                    await self._writer.put(compute_budget(self._writer.owner))
+                    await self._writer.put(wanted)
         except (ApiFailed, CallRefused, TimeoutError) as error:
             is_refused = isinstance(error, CallRefused) or (isinstance(error, ApiFailed) and error.is_refusal)
             self._retry_at = now + (REFUSED_SECONDS if is_refused else _FAILED_SECONDS)
             _log.warning("cannot update the computes' PodDisruptionBudget: %s", str(error) or "no answer")
 
-    def _is_wanted(self, spec: ClusterSpec, now: float) -> bool:
+    def _wanted(self, spec: ClusterSpec, now: float, cordoned: Collection[str]) -> Object | None:
         """An only compute has no budget, which would keep it on its node for ever. Without pods, a budget raises alerts."""
         objects, owner = self._writer.objects, self._writer.owner
-        pods = objects.of("Pod", owner.namespace, owner.key)
+        pods, present = objects.of("Pod", owner.namespace, owner.key), objects.get(BUDGET, owner.namespace, self._name)
         computes = [it for it in pods if labels(it).get(naming.LABEL_ROLE) == Role.COMPUTE]
-        if sum(map(_is_ready, computes)) > 1:
+        ready = [it for it in computes if _is_ready(it)]
+        if len(ready) > 1:
             self._alone_since = None
         else:
             self._alone_since = now if self._alone_since is None else self._alone_since
-            is_there = objects.get(BUDGET, owner.namespace, self._name) is not None
-            if not (computes and is_there) or now - self._alone_since >= ALONE_SECONDS_MAX:
-                return False
+            if not (computes and present) or now - self._alone_since >= ALONE_SECONDS_MAX:
+                return None
+        # The operator's own may have lost its labels, but then still has its owner.
+        if spec.compute.count <= 1 or (present is not None and is_kept(present)):
+            return None
+        of_users = [
+            budget
+            for budget in objects.of(BUDGET, owner.namespace, "")
+            if _name(budget) != self._name and any(selects(budget, pod) for pod in computes)
+        ]
+        if not of_users:
+            return compute_budget(owner)
+        # A paused lakebase's budget could not move on.
+        if spec.paused or not ready or any(is_waiver(it) or self._suffices(it, spec, computes) for it in of_users):
+            return None
+        self._warn(_name(of_users[0]), now)
+        held = {_name(pod) for pod in ready if present is not None and selects(present, pod)}
+        staying = [_name(pod) for pod in ready if node_of(pod) not in cordoned] or [*map(_name, ready)]
+        return compute_budget(owner, self._to_hold(held, staying, now))
 
-        def is_in_the_way(budget: Object) -> bool:
-            if metadata(budget)["name"] == self._name:
-                # The operator's own may have lost its labels, but then still has its owner.
-                return is_kept(budget)
-            return any(_selects(cast("Object | None", budget["selector"]), labels(pod)) for pod in computes)
+    def _suffices(self, budget: Object, spec: ClusterSpec, computes: Sequence[Object]) -> bool:
+        selected = {*map(_name, selected_pods(budget, self._writer.objects, self._writer.owner))}
+        return keeps_a_compute(budget, spec.compute.replicas, len(selected.difference(map(_name, computes))))
 
-        return spec.compute.count > 1 and not any(map(is_in_the_way, objects.of(BUDGET, owner.namespace, "")))
+    def _to_hold(self, held: set[str], staying: Sequence[str], now: float) -> set[str]:
+        """Returns the computes to hold. held: the ready ones that are held now; staying: those that no drain is known to want."""
+        if self._chosen not in held:
+            self._held_since = None
+        is_over = self._held_since is not None and now - self._held_since >= HOLD_SECONDS_MAX
+        others = [name for name in staying if name != self._chosen]
+        if others and (is_over or self._chosen not in staying):
+            self._chosen, self._held_since = min(others, key=lambda name: (name not in held, name)), None
+        if self._chosen in held and self._held_since is None:
+            self._held_since = now
+        is_safe = self._held_since is not None and now - self._held_since >= OVERLAP_SECONDS
+        return {self._chosen} if is_safe else {self._chosen, *held}
+
+    def _warn(self, budget: str, now: float) -> None:
+        if now - self._warned_at >= _WARNING_SECONDS:
+            self._warned_at = now
+            text = (
+                f"PodDisruptionBudget {budget} would let a drain take all computes, so one of them cannot be evicted, and a "
+                "drain may have to be repeated: select only this lakebase's computes, and write a whole number as "
+                "minAvailable, or delete the budget"
+            )
+            _log.warning("%s: %s", _UNSAFE, text)
+            self.record(Event(_UNSAFE, text, warning=True))
+
+
+def _name(found: Object) -> str:
+    return str(metadata(found)["name"])
 
 
 def _is_ready(pod: Object) -> bool:
     """Whether a budget counts the pod as available."""
     return conditions(pod).get("Ready", {}).get("status") == "True" and "deletionTimestamp" not in metadata(pod)
-
-
-def _selects(selector: Object | None, pod: Mapping[str, str]) -> bool:
-    """Whether a budget's selector matches a pod's labels. An empty one matches all pods, and an absent one none."""
-    if selector is None:
-        return False
-    for rule in cast("list[Object]", selector.get("matchExpressions") or []):
-        value, values = pod.get(str(rule["key"])), cast("list[str]", rule.get("values") or [])
-        holds = {
-            "In": value in values,
-            "NotIn": value not in values,
-            "Exists": value is not None,
-            "DoesNotExist": value is None,
-        }
-        if not holds.get(str(rule["operator"])):
-            return False
-    return cast("dict[str, str]", selector.get("matchLabels") or {}).items() <= pod.items()

@@ -70,7 +70,8 @@ class KubernetesPlatform:
         self.parts = Parts(writer, settings, self._previous.templates, of_host)
         self.observer = Observer(self.parts, nodes)
         self._applier = Applier(self.parts, nodes, self.seen)
-        self._budget = ComputeBudget(writer)
+        self._nodes = nodes
+        self.budget = ComputeBudget(writer)
 
     def seen(self, found: Object) -> None:
         """Stores the LakebaseCluster or the Branch, unless a newer version is already known, and tells its family."""
@@ -97,7 +98,7 @@ class KubernetesPlatform:
             with contextlib.suppress(ApiFailed, CallRefused, TimeoutError):
                 async with asyncio.timeout(_LET_IN_SECONDS):
                     await self._applier.let_in()
-        await self._budget.keep(cluster.spec, time.monotonic())
+        await self.budget.keep(cluster.spec, time.monotonic(), self._nodes.cordoned)
         found, declared, host = self.found, self._declared, None
         if isinstance(declared, AcceptedBranch):
             host = self._family.host(declared.declared(found, stored_status(found)))

@@ -71,6 +71,7 @@ class ClusterReconciler:
         self._rounds = Rounds(self._platform, plan, metrics, self._record, _ROUND_SECONDS, share)
         self._platform.observer.poller.on_knock = self._rounds.wake
         self._platform.observer.poller.branch_knocks.on_knock = family.wake
+        self._platform.budget.record = self._record
         self.tenancy = self._platform.parts.tenancy
         self.tenancy.on_change = self._rounds.wake
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)

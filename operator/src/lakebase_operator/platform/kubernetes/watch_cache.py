@@ -134,6 +134,11 @@ class Objects:
         """
         return list(self._by_lakebase.get((kind, namespace, owner), {}).values())
 
+    def within(self, kind: str, namespace: str) -> list[Object]:
+        """Returns the objects of a kind that belong to the lakebases and branches of a namespace."""
+        owned = (found for key, found in self._by_lakebase.items() if key[:2] == (kind, namespace))
+        return [each for found in owned for each in found.values()]
+
     def all(self, kind: str) -> list[Object]:
         """Returns all objects of a kind."""
         return [found for (of_kind, _, _), found in self._cache.items() if of_kind == kind]
