@@ -13,7 +13,9 @@ from lakebase_operator.plan.model import (
     Result,
 )
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
+from lakebase_operator.platform.kubernetes.role_secrets import LABEL
 from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
+from lakebase_operator.platform.kubernetes.watch_cache import texts_of
 from lakebase_operator.postgres.declare.bootstrap import Declaration
 from lakebase_operator.postgres.login import Login
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
@@ -202,3 +204,34 @@ def test_a_secret_for_another_server_is_refused(
     asyncio.run(whole())
 
     assert (login_in(store), told.passwords) == ({**MINE, key: address}, [])
+
+
+def test_a_labelled_secret_of_another_controller_supplies_the_password(
+    store: ApiInMemory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: a Secret of External Secrets or Sealed Secrets was refused. Its controller would undo any write."""
+    monkeypatch.setattr("lakebase_operator.platform.kubernetes.login_secrets.POLL_SECONDS", 1e-6)
+    told, path = Told(monkeypatch), f"{SHOP}/secrets/demo-app"
+    owner = {"apiVersion": "bitnami.com/v1alpha1", "kind": "SealedSecret", "name": "x", "uid": "x", "controller": True}
+
+    def supply(password: str, **labels: str) -> Object:
+        meta = {"name": "demo-app", "namespace": "shop", "labels": labels, "ownerReferences": [owner]}
+        return store.write(path, {"kind": "Secret", "metadata": meta, "stringData": {"password": password}})
+
+    async def whole() -> None:
+        async with scene(store) as found:
+            supply("of another database")
+            outcome = await found.outcome(DeclareDatabase("demo-0", "app", "app", ()))
+            assert (outcome.result, f"label it {LABEL}=demo" in outcome.message) == (Result.REFUSED, True)
+            for password in ("one", "two"):
+                supplied = supply(password, **{LABEL: "demo"})
+                await declare_login(found)
+                assert store.objects[path] == supplied
+                assert f":{password}@" in texts_of(store.objects[f"{path}-login"])["uri"]
+        async with scene(store) as found:
+            assert not (await found.observed()).lacks_login, "a new operator sets no password"
+            store.remove(path)
+            assert not (await found.observed()).lacks_login, "the name stays free for the controller"
+
+    asyncio.run(whole())
+    assert told.passwords == ["one", "two"]

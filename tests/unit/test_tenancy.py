@@ -31,7 +31,7 @@ from lakebase_testing.waiting import PATIENCE_SECONDS
 NAMESPACES = ["shop", "a", "b"]
 
 
-def declare(store: ApiInMemory, namespace: str, name: str, **spec: str) -> None:
+def declare(store: ApiInMemory, namespace: str, name: str, **spec: object) -> None:
     """Creates a Database for the lakebase shop/demo."""
     meta: Object = {"name": name, "namespace": namespace, "generation": 1}
     written = new_object(DATABASE, meta, spec={"cluster": "demo", "clusterNamespace": "shop", **spec})
@@ -58,6 +58,7 @@ class Scene:
     spec: ClusterSpec = field(default_factory=lambda: cluster(tenants={"namespaces": ["a"]}, pooler={}).spec)
     problems: dict[str, str] = field(default_factory=dict[str, str])
     tenants: tuple[Tenant, ...] | None = None
+    is_standby: bool = False
 
     async def until(self, condition: Callable[[], object]) -> None:
         """Makes rounds in which each Database is applied at once, until the condition holds."""
@@ -70,7 +71,8 @@ class Scene:
                     for it in self.tenants or ()
                     if it.version
                 )
-                self.tenants = self.tenancy.observe(self.spec, ClusterStatus(entries=entries))
+                status = ClusterStatus(phase="Standby") if self.is_standby else ClusterStatus(entries=entries)
+                self.tenants = self.tenancy.observe(self.spec, status)
                 await asyncio.sleep(0.02)
 
 
@@ -111,7 +113,7 @@ def test_each_database_gets_its_secret_or_the_cause(store: ApiInMemory, tmp_path
         ("a", "new"): "Applied",
         ("a", "brought"): "Applied",
         ("a", "foreign"): "SecretUnusable",
-        ("a", "controlled"): "SecretUnusable",
+        ("a", "controlled"): "Applied",
         ("a", "used"): "NameTaken",
         ("a", "postgres"): "ManifestRefused",
         ("b", "outside"): "NotAllowed",
@@ -212,5 +214,53 @@ def test_databases_of_one_name_in_several_namespaces_stay_apart(store: ApiInMemo
         async with scene(store.answer, tmp_path) as found:
             await found.until(lambda: [reason(store, it, "orders") for it in "ab"] == ["Applied", "NotAllowed"])
             assert list(found.tenancy.passwords) == ["Database a/orders"]
+
+    asyncio.run(whole())
+
+
+def test_supplied_passwords_are_followed_and_never_written(
+    store: ApiInMemory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: a Secret of External Secrets was refused, and a Database that came first took the name from it."""
+    for name in ("_PAUSE_SECONDS", "_RETRY_SECONDS"):
+        monkeypatch.setattr(f"lakebase_operator.platform.kubernetes.tenancy.{name}", 0.05)
+    secrets = {"plain": "plain-database", "early": "early-database", "named": "vault"}
+    controller = {"kind": "ExternalSecret", "name": "x", "uid": "x", "controller": True}
+    declare(store, "a", "plain")
+    bring(store, "plain-database", "zero", labels={LABEL: "plain"}, ownerReferences=[controller])
+    for name in ("early", "named"):
+        declare(store, "a", name, passwordSecret={"name": secrets[name]})
+    bring(store, "vault", "without the label")
+
+    async def whole() -> None:
+        async with scene(store.answer, tmp_path) as found:
+            await found.until(lambda: {reason(store, "a", it) for it in ("early", "named")} == {"SecretUnusable"})
+            assert KINDS["Secret"].path("a", "early-database") not in store.objects
+            for password in ("one", "two"):
+                before = {it.version for it in found.tenants or ()} | {""}
+                for name, secret in secrets.items():
+                    bring(store, secret, password, labels={LABEL: name}, ownerReferences=[controller])
+                supplied = [store.objects[KINDS["Secret"].path("a", it)] for it in secrets.values()]
+                await found.until(lambda before=before: before.isdisjoint(it.version for it in found.tenants or ()))
+                await found.until(lambda: {reason(store, "a", it) for it in secrets} == {"Applied"})
+                assert list(found.tenancy.passwords.values()) == [password] * 3
+                assert all(it in store.objects.values() for it in supplied)
+
+    asyncio.run(whole())
+    assert ":two@" in texts_of(store.objects[KINDS["Secret"].path("a", "named-database")])["uri"]
+
+
+def test_a_database_of_a_standby_is_ready_for_the_promotion(store: ApiInMemory, tmp_path: Path) -> None:
+    """Regression: it stayed `Pending`, so a sync of Flux or Argo CD never ended."""
+    declare(store, "a", "orders")
+
+    async def whole() -> None:
+        async with scene(store.answer, tmp_path) as found:
+            found.is_standby = True
+            await found.until(lambda: reason(store, "a", "orders"))
+            ready = conditions(store.objects[KINDS[DATABASE].path("a", "orders")])["Ready"]
+            assert (ready["status"], ready["reason"]) == ("True", "Standby")
+            found.is_standby = False
+            await found.until(lambda: reason(store, "a", "orders") == "Applied")
 
     asyncio.run(whole())

@@ -177,6 +177,11 @@ def superuser(cluster: str) -> str:
     return f"{check_cluster_name(cluster)}-superuser"
 
 
+def supplied_login(secret: str) -> str:
+    """Returns the name of the Secret with all keys of a login, `demo-app-login`, if another controller owns `secret`."""
+    return f"{secret}-login"
+
+
 def client_certificate(cluster: str, name: str) -> str:
     """Returns the name of the Secret with a role's certificate. name: from `certificate_name` in `resources/client_tls.py`."""
     return f"{check_cluster_name(cluster)}-{name}-client-cert"

@@ -7,6 +7,7 @@ from pydantic import AfterValidator, Field, model_validator
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.model import Model, OperatorModel
 from lakebase_operator.api.pooler import CONSOLE
+from lakebase_operator.api.roles import PasswordSecret
 from lakebase_operator.api.status import Condition
 from lakebase_operator.naming import CLUSTER_PATTERN, check_cluster_name
 
@@ -47,6 +48,10 @@ class DatabaseSpec(Model):
     """Unset: the namespace of the Database."""
     name: _Name | None = None
     """Name of the database and of its owner in PostgreSQL. Unset: `metadata.name`. A change leaves the old database behind."""
+    password_secret: PasswordSecret | None = Field(default=None, exclude_if=lambda value: value is None)
+    """On Kubernetes, a Secret with the key `password` and the label `lakebase.dev/database=NAME`, which the operator only reads.
+    Unset: the password is in the Secret NAME-database, and is random if that is new.
+    """
 
 
 class DatabaseStatus(OperatorModel):

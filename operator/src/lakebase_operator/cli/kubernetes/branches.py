@@ -17,7 +17,7 @@ from lakebase_operator.plan.branch.endpoints import SETTLE_MS
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import read_status
-from lakebase_operator.platform.kubernetes.ownership import is_controlled
+from lakebase_operator.platform.kubernetes.ownership import is_kept
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
@@ -122,8 +122,8 @@ class KubernetesBranches:
         name, deadline = branch.metadata.name, self._person.seconds() + seconds
         before = self._session.get(BRANCH, name) or {"metadata": {}}
         found = (self._session.get("Secret", it(name)) for it in (naming.application, naming.superuser))
-        # A Secret that a user has created has no owner, and stays by itself.
-        logins = [it for it in found if it is not None and is_controlled(it)]
+        # A Secret of a user or of another controller stays by itself.
+        logins = [it for it in found if it is not None and not is_kept(it)]
         if logins:
             # Finds a missing right while nothing is lost yet.
             trial = new_object("Secret", {"name": f"{name}-dry-run", "namespace": self._namespace})

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.platform.kubernetes.api import Api
+from lakebase_operator.platform.kubernetes.api import Api, items_of
 from lakebase_operator.platform.kubernetes.login_secrets import secret_keys
 from lakebase_operator.platform.kubernetes.watch_cache import (
     Objects,
@@ -26,6 +26,8 @@ from lakebase_operator.resources.site import Port
 LABEL = f"{naming.API_GROUP}/database"
 """On a Secret: the Database whose login it holds. The contents of a Secret without it are neither read nor written."""
 READY = "Applied"
+STANDBY = "Standby"
+"""The reasons with which the condition `Ready` holds. A standby can do no more, and a sync must not wait for its promotion."""
 _MESSAGE_CHARACTERS = 600
 
 
@@ -55,6 +57,8 @@ class StoredPassword:
 
     version: str
     password: str = field(repr=False)
+    is_supplied: bool = False
+    """It comes from a Secret that the operator only reads, and whose changes no watch reports."""
 
 
 def secret_name(database: Object) -> str:
@@ -65,14 +69,19 @@ def secret_name(database: Object) -> str:
 async def ensure_secret(api: Api, objects: Objects, database: Object, name: str, address: Address) -> StoredPassword:
     """Creates the Secret, or fits its other keys to its password. name: that of the database in PostgreSQL.
 
+    A Secret of another controller, such as External Secrets, is only read: that controller would undo any write.
+
     Raises: ApiFailed; NoPassword if the Secret is not the Database's, or its password is unusable.
     """
-    meta, secret = metadata(database), await _own_secret(api, database)
-    namespace, called = str(meta["namespace"]), secret_name(database)
-    written = cast("dict[str, str]", (secret or {}).get("data") or {}).get("password")
-    password = (
-        read_password(base64.b64decode(written), f"`password` in Secret {called}") if written else draw_password()
-    )
+    meta, called = metadata(database), secret_name(database)
+    namespace, supplied = str(meta["namespace"]), await _password_secret(api, database)
+    if supplied is not None and metadata(supplied)["name"] == called:
+        return _supplied_by(supplied)
+    secret = await _own_secret(api, database)
+    if secret is not None and any(it["uid"] != meta["uid"] for it in _controllers(secret)):
+        return _supplied_by(supplied or secret)
+    source = supplied or (secret if texts_of(secret).get("password") else None)
+    password = draw_password() if source is None else _password_in(source)
     login = Login(address.host, PORTS[Port.POSTGRES], name, password, name)
     texts = {**secret_keys(login), "ca.crt": address.authority}
     if address.pooler_host:
@@ -96,27 +105,53 @@ async def ensure_secret(api: Api, objects: Objects, database: Object, name: str,
             "Secret", namespace, called, {"metadata": checked, "data": {"pooler-uri": None, **data}}
         )
     objects.put({**secret, "kind": "Secret"})
-    return StoredPassword(str(metadata(secret)["resourceVersion"]), password)
+    return StoredPassword(str(metadata(secret)["resourceVersion"]), password, is_supplied=supplied is not None)
+
+
+async def _password_secret(api: Api, database: Object) -> Object | None:
+    """Returns the Secret that `spec.passwordSecret` names; None without that field. Raises: ApiFailed, NoPassword."""
+    named = cast("dict[str, dict[str, str]]", database["spec"]).get("passwordSecret")
+    if named is None:
+        return None
+    if (secret := await _labelled(api, database, named["name"])) is None:
+        raise NoPassword(f"there is no Secret {named['name']} with the label {LABEL}={metadata(database)['name']}")
+    return secret
 
 
 async def _own_secret(api: Api, database: Object) -> Object | None:
     """Returns the Database's Secret; None if the name is free. Raises: ApiFailed, NoPassword."""
     meta, called = metadata(database), secret_name(database)
-    namespace, selector, fields = str(meta["namespace"]), f"{LABEL}={meta['name']}", f"metadata.name={called}"
-    # A list, so that the API server sends the contents only of a Secret with the label.
-    for secret in cast("list[Object]", (await api.list("Secret", namespace, selector, fields=fields))["items"]):
-        for owner in cast("list[Object]", metadata(secret).get("ownerReferences") or []):
-            if owner.get("controller") and owner["uid"] != meta["uid"]:
-                raise NoPassword(
-                    f"Secret {called} belongs to another {owner['kind']} {owner['name']}: remove the Secret"
-                )
+    if (secret := await _labelled(api, database, called)) is not None:
+        if any(it["kind"] == DATABASE and it["uid"] != meta["uid"] for it in _controllers(secret)):
+            raise NoPassword(f"Secret {called} belongs to another Database, or a deleted one: remove the Secret")
         return secret
-    if (await api.list("Secret", namespace, "", fields=fields, only_metadata=True))["items"]:
+    fields = f"metadata.name={called}"
+    if items_of(await api.list("Secret", str(meta["namespace"]), "", fields=fields, only_metadata=True)):
         raise NoPassword(
             f"there is a Secret {called} already: remove it, give the Database another metadata.name, or label the Secret "
-            f"{selector} to use its `password`"
+            f"{LABEL}={meta['name']} to use its `password`"
         )
     return None
+
+
+async def _labelled(api: Api, database: Object, name: str) -> Object | None:
+    """Returns a Secret if it has the Database's label. A list, so that the API server sends the contents of no other."""
+    meta = metadata(database)
+    listed = await api.list("Secret", str(meta["namespace"]), f"{LABEL}={meta['name']}", fields=f"metadata.name={name}")
+    return next(iter(items_of(listed)), None)
+
+
+def _controllers(secret: Object) -> list[Object]:
+    return [it for it in cast("list[Object]", metadata(secret).get("ownerReferences") or []) if it.get("controller")]
+
+
+def _supplied_by(secret: Object) -> StoredPassword:
+    return StoredPassword(str(metadata(secret)["resourceVersion"]), _password_in(secret), is_supplied=True)
+
+
+def _password_in(secret: Object) -> str:
+    written = cast("dict[str, str]", secret.get("data") or {}).get("password", "")
+    return read_password(base64.b64decode(written), f"`password` in Secret {metadata(secret)['name']}")
 
 
 def without_lakebase(database: Object) -> Verdict:
@@ -131,7 +166,7 @@ def without_lakebase(database: Object) -> Verdict:
 def with_verdict(database: Object, verdict: Verdict) -> Object | None:
     """Returns the Database with this verdict in its status; None if it has it already."""
     before, generation = conditions(database).get("Ready", {}), metadata(database)["generation"]
-    answer, message = str(verdict.reason == READY), verdict.message[:_MESSAGE_CHARACTERS]
+    answer, message = str(verdict.reason in (READY, STANDBY)), verdict.message[:_MESSAGE_CHARACTERS]
     now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
     ready = {
         "type": "Ready",

@@ -3,13 +3,17 @@
 A user may change `password` in such a Secret, or create the Secret with only that key. The operator first gives the password to
 PostgreSQL, and then writes it into `uri`. So if `uri` has another password than `password`, PostgreSQL does not know the new
 one yet. No other record is needed, and the next operator can continue.
+
+A Secret of another controller, such as External Secrets, *supplies* the password if it has the lakebase's label. That controller
+would undo any write, so the operator only reads it, and keeps the login with all keys in a second Secret.
 """
 
 import asyncio
 import base64
 import re
+import time
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
@@ -17,8 +21,9 @@ from lakebase_operator.plan.model import NAME_TAKEN
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.ownership import is_controlled, is_ours, name_taken
-from lakebase_operator.platform.kubernetes.watch_cache import metadata, texts_of
+from lakebase_operator.platform.kubernetes.ownership import check_ours, is_controlled, is_kept, is_ours, name_taken
+from lakebase_operator.platform.kubernetes.role_secrets import LABEL, POLL_SECONDS
+from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata, texts_of
 from lakebase_operator.postgres.conninfo import InvalidConninfo, conninfo_to_dict
 from lakebase_operator.postgres.login import Login, draw_password
 from lakebase_operator.resources.kubernetes.meta import Object, new_object
@@ -40,7 +45,9 @@ class StoredLogin:
     """The Secret's name."""
     login: Login
     secret: Object | None
-    """None if the Secret does not exist yet; the password is then a new random one."""
+    """None if the Secret does not exist yet; the password is then a new random one, unless it is supplied."""
+    is_supplied: bool = False
+    """The password comes from another controller's Secret, and this is the second one."""
 
     @property
     def is_known(self) -> bool:
@@ -60,6 +67,7 @@ class Logins:
     """The Secrets with logins of one lakebase."""
 
     def __init__(self, writer: ObjectWriter) -> None:
+        self._writer = writer
         self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
         # For each Secret: the version last read, and whether it was complete and its password known to PostgreSQL.
         self._checked: dict[str, tuple[object, bool]] = {}
@@ -77,6 +85,9 @@ class Logins:
 
     async def write(self, stored: StoredLogin) -> None:
         """Creates the Secret, or adds missing keys. Raises: ApiFailed, also if the Secret has changed since it was read."""
+        if not stored.is_supplied:
+            # Its record of what PostgreSQL knows would be out of date if a password is supplied again.
+            await self._writer.delete("Secret", naming.supplied_login(stored.name))
         if stored.secret is not None and stored.is_complete:
             self._objects.put(stored.secret)
             return
@@ -104,10 +115,14 @@ class Logins:
 
     async def _is_whole(self, name: str, user: str, database: str) -> bool:
         """Checks one Secret. The watch delivers only metadata, so the contents are read again when the version changes."""
-        known = self._objects.get("Secret", self._owner.namespace, name)
-        if known is None:
+        known, second = (
+            self._objects.get("Secret", self._owner.namespace, it) for it in (name, naming.supplied_login(name))
+        )
+        if known is None and second is None:
             return False
-        version = metadata(known)["resourceVersion"]
+        # No watch reports the changes of a Secret that supplies a password.
+        period = second and time.monotonic() // POLL_SECONDS
+        version = (period, *(it and metadata(it)["resourceVersion"] for it in (known, second)))
         checked_version, is_whole = self._checked.get(name, (None, True))
         if checked_version == version:
             return is_whole
@@ -132,10 +147,13 @@ class Logins:
             raise CallRefused(422, "no_text", f"the password in Secret {name} is no text in UTF-8: write another one")
         host = f"{naming.read_write(self._owner.name)}.{self._owner.namespace}"
         login = Login(host, PORTS[Port.POSTGRES], user, found.get("password") or draw_password(), database)
+        if self._is_supplied(name, secret):
+            return await self._read_supplied(name, secret, login)
         if secret is not None and not is_ours(secret, self._owner):
             if is_controlled(secret):
                 # The Secret belongs to another controller, and probably holds the login for another database.
-                raise name_taken(secret, self._owner)
+                hint = f"; or label it {LABEL}={self._owner.name}, to use its `password`" if is_kept(secret) else ""
+                raise CallRefused(409, NAME_TAKEN, f"{name_taken(secret, self._owner)}{hint}")
             whose = {found[key] for key in ("user", "username") if key in found}
             is_nothing_else = found.keys() <= secret_keys(login).keys()
             if "password" not in found or (whose != {user} if whose else not is_nothing_else):
@@ -150,6 +168,24 @@ class Logins:
                     raise CallRefused(409, NAME_TAKEN, text)
         return StoredLogin(name, login, secret)
 
+    def _is_supplied(self, name: str, secret: Object | None) -> bool:
+        if secret is None:
+            # Its controller is about to create it again, and would refuse one of the operator's.
+            return self._objects.get("Secret", self._owner.namespace, naming.supplied_login(name)) is not None
+        return is_controlled(secret) and is_kept(secret) and labels(secret).get(LABEL) == self._owner.name
+
+    async def _read_supplied(self, name: str, secret: Object | None, login: Login) -> StoredLogin:
+        """Returns the login with the supplied password; while that Secret is missing, with the last one."""
+        second = await self._api.get("Secret", self._owner.namespace, naming.supplied_login(name))
+        if second is not None:
+            check_ours(second, self._owner)
+        found = texts_of(secret or second)
+        if not found.get("password") or any(found.get(key, login.user) != login.user for key in ("user", "username")):
+            text = f"Secret {name} is no login of user {login.user}: give it a `password`, and no other `username`"
+            raise CallRefused(409, NAME_TAKEN, text)
+        supplied = replace(login, password=found["password"])
+        return StoredLogin(naming.supplied_login(name), supplied, second, is_supplied=True)
+
     def _is_read_write(self, host: str) -> bool:
         """Whether a host, with or without a port, is the read-write Service, under any DNS domain of a cluster."""
         parts = host.partition(":")[0].lower().rstrip(".").split(".")[:3]
@@ -158,7 +194,9 @@ class Logins:
 
 def stored_passwords(logins: Mapping[str, StoredLogin]) -> dict[str, str]:
     """Returns the passwords that are in a Secret, by user. The others were just drawn."""
-    return {user: it.login.password for user, it in logins.items() if texts_of(it.secret).get("password")}
+    return {
+        user: it.login.password for user, it in logins.items() if it.is_supplied or texts_of(it.secret).get("password")
+    }
 
 
 def _hosts(key: str, text: str) -> list[str]:

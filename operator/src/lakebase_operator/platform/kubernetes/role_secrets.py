@@ -23,14 +23,14 @@ from lakebase_operator.tasks import Background
 _log = logging.getLogger("lakebase.operator")
 
 LABEL = f"{naming.API_GROUP}/password-for"
-_POLL_SECONDS = 10.0
+POLL_SECONDS = 10.0
 """The operator's watch has only its own Secrets. One list of metadata covers all passwords of a lakebase."""
 
 
 class RoleSecrets(Background):
     """The Secrets that are labelled for one lakebase. The operator never writes them."""
 
-    def __init__(self, api: Api, owner: Owner, poll_seconds: float = _POLL_SECONDS) -> None:
+    def __init__(self, api: Api, owner: Owner, poll_seconds: float = POLL_SECONDS) -> None:
         self._api = api
         self._owner = owner
         self._poll_seconds = poll_seconds

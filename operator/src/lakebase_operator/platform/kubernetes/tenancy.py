@@ -6,6 +6,7 @@ any write. The planner applies them in PostgreSQL (`plan/branch/tenants.py`).
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from typing import cast
@@ -15,6 +16,7 @@ from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.manifest import ManifestError, parse_database
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.stream import STANDBY_PHASE
 from lakebase_operator.plan.branch.tenants import admit, is_answered, namespaces_of, refusal_of
 from lakebase_operator.plan.roles_model import LIMIT_REACHED, Tenant, label
 from lakebase_operator.platform.admin_access import Credentials
@@ -22,6 +24,7 @@ from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.database_objects import (
     READY,
+    STANDBY,
     Address,
     StoredPassword,
     Verdict,
@@ -41,12 +44,13 @@ _log = logging.getLogger("lakebase.operator")
 _PAUSE_SECONDS = 1.0
 """The least pause between passes, and so between the rounds that tenants can cause."""
 _RETRY_SECONDS = 10.0
-"""The longest pause between passes. No watch reports that a foreign Secret has gone, or that a quota has room."""
+"""The longest pause between passes. No watch reports that a foreign Secret has changed or gone, or that a quota has room."""
 _NAMESPACE_SECONDS = 3.0
 """The time for the requests of one namespace in a pass. What is left waits for the next pass."""
 _NAMESPACES_MAX = 4
 """Namespaces whose requests are sent at once. The connections to the API server also serve failovers."""
 _PENDING = "waits for the lakebase's primary to apply it"
+_ON_STANDBY = Verdict(STANDBY, "the lakebase is a standby: it is applied at the promotion")
 
 
 @dataclass(frozen=True)
@@ -55,6 +59,8 @@ class _Known:
 
     stored: StoredPassword
     inputs: tuple[object, ...]
+    read_at: float
+    """By the monotonic clock."""
 
 
 class Tenancy(Background):
@@ -68,6 +74,7 @@ class Tenancy(Background):
         """Is called when `observe` has something new."""
         self._spec: ClusterSpec | None = None
         self._entries: tuple[EntryRecord, ...] = ()
+        self._is_standby = False
         self._tenants: tuple[Tenant, ...] | None = None
         self._known: dict[str, _Known] = {}
         self._due = asyncio.Event()
@@ -82,9 +89,10 @@ class Tenancy(Background):
         if self._owner.host:
             return None
         entries = (status.entries if status is not None else None) or ()
-        if self.task is not None and (spec, entries) != (self._spec, self._entries):
+        is_standby = status is not None and status.phase == STANDBY_PHASE
+        if self.task is not None and (spec, entries, is_standby) != (self._spec, self._entries, self._is_standby):
             self._due.set()
-        self._spec, self._entries = spec, entries
+        self._spec, self._entries, self._is_standby = spec, entries, is_standby
         if self.task is None and not self._databases():
             return () if self._are_listed(spec) else None
         if not self.is_busy:
@@ -137,7 +145,9 @@ class Tenancy(Background):
             ):
                 verdicts[_label(database)] = Verdict("SecretUnusable", problem)
 
-        await _by_namespace((databases[name] for name in tenants), keep_secret)
+        # The longest unread first, since a namespace's time may not suffice for all.
+        in_turn = sorted(tenants, key=lambda name: self._known[name].read_at if name in self._known else 0)
+        await _by_namespace((databases[name] for name in in_turn), keep_secret)
         for name, known in self._known.items():
             if known.inputs == self._inputs(databases[name], address):
                 tenants[name] = replace(tenants[name], version=known.stored.version)
@@ -146,8 +156,9 @@ class Tenancy(Background):
             self.on_change()
         records = {it.entry: it for it in self._entries}
         for name, tenant in tenants.items():
-            if name not in verdicts and (verdict := _verdict(databases[name], tenant, records.get(name))):
-                verdicts[name] = verdict
+            verdict = _ON_STANDBY if self._is_standby else _verdict(databases[name], tenant, records.get(name))
+            if verdict is not None:
+                verdicts.setdefault(name, verdict)
         await _by_namespace(
             (databases[name] for name in verdicts),
             lambda it: report(self._api, self._objects, it, verdicts[_label(it)]),
@@ -169,7 +180,13 @@ class Tenancy(Background):
     async def _keep_secret(self, database: Object, tenant: Tenant, address: Address) -> str:
         """Checks the Secret if anything has changed; returns what a person must mend. Raises: ApiFailed."""
         name = label(tenant)
-        if name in self._known and self._known[name].inputs == self._inputs(database, address):
+        known, now = self._known.get(name), time.monotonic()
+        is_unchanged = known is not None and known.inputs == self._inputs(database, address)
+        if (
+            known is not None
+            and is_unchanged
+            and not (known.stored.is_supplied and now - known.read_at >= _RETRY_SECONDS)
+        ):
             return ""
         try:
             stored = await ensure_secret(self._api, self._objects, database, tenant.name, address)
@@ -180,7 +197,8 @@ class Tenancy(Background):
                 raise
             return f"Secret {secret_name(database)} cannot be written: {error}"
         # The version that was read, not the cached one: the watch may have delivered a later change meanwhile.
-        self._known[name] = _Known(stored, (*self._inputs(database, address)[:-1], stored.version))
+        inputs = self._inputs(database, address)
+        self._known[name] = _Known(stored, inputs if stored.is_supplied else (*inputs[:-1], stored.version), now)
         return ""
 
 
