@@ -12,6 +12,7 @@ from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.plan.roles_model import Entry, Tenant, TenantLogins, label
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.postgres.declare.declared_entries import declare_entries
+from lakebase_operator.postgres.declare.tenant_databases import remade_databases
 from lakebase_testing.entries import declaring
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
@@ -188,3 +189,25 @@ def test_a_verifier_is_refused_as_a_password(server: StockServer) -> None:
     )
 
     assert "write the password itself" in reply.problems[label(who)]
+
+
+def test_a_database_that_was_made_again_is_found_and_closed_to_others(server: StockServer) -> None:
+    """A GRANT writes down the default privileges, with which every user connects. A dropped one is left to its creator."""
+    again = tenant("remade", "again")
+
+    def found() -> bool | None:
+        with server.connect() as connection:
+            return remade_databases(connection).get(again.holder)
+
+    assert (apply(server, again), found()) == ({}, None)
+    administer(server, "DROP DATABASE again")
+    assert found() is None
+    administer(server, "CREATE DATABASE again")
+    assert found() is False
+    administer(server, "ALTER DATABASE again OWNER TO again", "GRANT CONNECT ON DATABASE again TO pg_monitor")
+    assert found() is True
+
+    assert (apply(server, again), found()) == ({}, None)
+
+    connect(server, again).close()
+    assert administer(server, "SELECT has_database_privilege('public', 'again', 'CONNECT')") == [(False,)]

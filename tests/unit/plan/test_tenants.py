@@ -128,3 +128,19 @@ def test_a_mistaken_database_is_refused(name: str, more: str, expected: str) -> 
 
     with pytest.raises(ManifestError, match=expected):
         read_databases(text)
+
+
+@pytest.mark.parametrize(
+    ("problem", "owns", "is_applied"),
+    [
+        ("", True, True),
+        ("", False, True),
+        ("NameTaken: by another", True, True),
+        ("NameTaken: by another", False, False),
+    ],
+)
+def test_a_database_that_was_made_again_is_applied_again(problem: str, owns: bool, is_applied: bool) -> None:
+    """With another owner it is refused once, and applied when it gets the right one."""
+    observed = replace(applied(problem), remade_databases={label(TWO): owns})
+
+    assert list(map(label, entries(observed))) == [label(TWO)] * is_applied

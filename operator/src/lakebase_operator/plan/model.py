@@ -426,6 +426,8 @@ class Observed:
     """The version of each Secret or file that has a password for `roles.py`, by name; None until they are known."""
     tenants: tuple[Tenant, ...] | None = None
     """The Databases that the lakebase takes; None while they are unknown, and in a branch."""
+    remade_databases: Mapping[str, bool] = field(default_factory=lambda: MappingProxyType({}))
+    """By `label`: the tenants whose database was just found to be created anew with SQL, and whether they own it."""
     sorted_otherwise: tuple[str, ...] | None = None
     """Databases whose indexes were built with another collation version; None until the present primary has been checked."""
     migrations: ObservedMigrations = field(default_factory=ObservedMigrations)

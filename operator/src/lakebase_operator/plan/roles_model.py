@@ -126,8 +126,13 @@ class RolesReply:
 def label(entry: Entry) -> str:
     """Names an entry in the status and in messages."""
     if isinstance(entry, Tenant | TenantLogins):
-        return _TENANT + entry.holder if isinstance(entry, Tenant) else entry.name
+        return label_of_holder(entry.holder) if isinstance(entry, Tenant) else entry.name
     return f"{'database' if isinstance(entry, DeclaredDatabase) else 'role'} {entry.name}"
+
+
+def label_of_holder(holder: str) -> str:
+    """The `label` of the Database with this `Tenant.holder`."""
+    return _TENANT + holder
 
 
 def form_of(entry: Entry) -> str:

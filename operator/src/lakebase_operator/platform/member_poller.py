@@ -30,6 +30,7 @@ from lakebase_operator.platform.progress_poll import ProgressPoll
 from lakebase_operator.platform.proxies import KNOCK_WAIT_MS, BranchKnocks, Knocks, proxy_report
 from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.platform.store_check import StoreCheck
+from lakebase_operator.platform.tenant_poll import TenantPoll
 from lakebase_operator.platform.usage_poll import UsagePoll
 from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import PROXY_ROLES, Role, Site
@@ -189,6 +190,7 @@ class MemberPoller:
         self._describe = describe
         self._store_check = StoreCheck(lambda: self.on_knock())
         self._migrations = MigrationPoll(clients.address_book.superuser_at)
+        self._tenants = TenantPoll(clients.address_book.superuser_at)
         self._branch_list = BranchListPoll(clients)
         self._sort_order = SortOrder(clients.address_book.superuser_at)
         # In a branch, the UUID of the only log that safekeepers are asked about.
@@ -267,12 +269,13 @@ class MemberPoller:
         self._knocks.watch(quiet if is_watched else ())
         self.branch_knocks.watch(status.door_for_branches)
         computes = self._computes.last_report(began_at)
+        primary = computes.get(status.primary, LastReport[ComputeReport]())
         if host is None:
-            primary = computes.get(status.primary, LastReport[ComputeReport]())
             self._migrations.begin(cluster.spec, status, primary.report, request)
         return Observed(
             request=request,
             migrations=self._migrations.seen(),
+            remade_databases=self._tenants.seen(status, primary.report),
             proxies=proxies,
             reports={name: last for it in self._reports.values() for name, last in it.last_report(began_at).items()},
             activities=self._activities.last_report(began_at),
@@ -330,6 +333,7 @@ class MemberPoller:
             self._store_check,
             self._usage,
             self._migrations,
+            self._tenants,
         ):
             await poll.close()
         for poll in (self._store, self._successor_store, self._branch_list, self._activities):

@@ -11,7 +11,7 @@ from functools import partial
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure, EntryRecord, Inheritance
 from lakebase_operator.api.status import Condition, Identity
 from lakebase_operator.plan.branch.inherited_entries import first_records, inheritance_of
-from lakebase_operator.plan.branch.tenants import refusal_of, tenant_entries, undecided_labels
+from lakebase_operator.plan.branch.tenants import refusal_of, remade_labels, tenant_entries, undecided_labels
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import is_leaving, is_primary
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
@@ -64,6 +64,7 @@ def keep_roles(draft: Draft, _log: Log) -> None:
     pending = [name for name in pending if name not in waiting]
     # A pending entry may be what a failed one lacks.
     again = {it.entry for it in records.values() if it.problem and (pending or _is_due(draft, it))}
+    again |= remade_labels(draft, records)
     # These would be refused for days. Without further failures, the next attempt follows the migration's end at once.
     again -= {label(DeclaredDatabase.model_construct(name=it.database)) for it in draft.status.migrations or ()}
     entries = tuple(

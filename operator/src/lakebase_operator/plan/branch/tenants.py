@@ -73,6 +73,15 @@ def undecided_labels(draft: Draft) -> list[str]:
     return [label(it) for it in draft.observed.tenants if not it.version]
 
 
+def remade_labels(draft: Draft, records: Mapping[str, EntryRecord]) -> set[str]:
+    """The Databases to apply again, because their database was created anew with SQL. Other failures have their own retries."""
+    return {
+        name
+        for name, owns in draft.observed.remade_databases.items()
+        if name in records and (not records[name].problem or (owns and refusal_of(records[name])))
+    }
+
+
 def refusal_of(record: EntryRecord) -> str:
     """The reason if PostgreSQL's contents rule a Database out, so that it is not tried again by the clock; otherwise empty."""
     reason = record.problem.partition(": ")[0]

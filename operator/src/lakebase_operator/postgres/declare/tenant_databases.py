@@ -25,7 +25,14 @@ _ADMINISTERED = """
 SELECT 1 FROM pg_auth_members JOIN pg_roles AS admin ON admin.oid = member
 WHERE pg_get_userbyid(roleid) = %s AND admin_option AND NOT admin.rolsuper
 """
-_DATABASE = "SELECT pg_get_userbyid(datdba), datacl IS NULL FROM pg_database WHERE datname = %s"
+# A database is new if it has the default privileges, or lacks the setting of `_LET_IN`. A GRANT ends only the first.
+_IS_NEW = """(
+  datacl IS NULL OR NOT EXISTS (
+    SELECT FROM pg_db_role_setting, pg_options_to_table(setconfig)
+    WHERE (setdatabase, pg_get_userbyid(setrole), option_name) = (d.oid, datname, 'session_preload_libraries')))
+"""
+_DATABASE = f"SELECT pg_get_userbyid(datdba), {_IS_NEW} FROM pg_database d WHERE datname = %s"
+_NEW_DATABASES = f"SELECT datname, pg_get_userbyid(datdba) = datname FROM pg_database d WHERE {_IS_NEW}"
 _LOGIN = "SELECT rolcanlogin, rolpassword IS NOT NULL FROM pg_authid WHERE rolname = %s"
 # The owners that came with a promotion, and whose Database this lakebase has not seen yet, are JSON in a setting of the
 # operator's role. `pg_upgrade` would leave out a setting of `template0`, and a tenant could lock a setting of its own role.
@@ -140,6 +147,12 @@ def set_verifier_unless_locked(connection: Connection, role: str, verifier: str 
 def holders_of_roles(connection: Connection) -> dict[str, str]:
     """Returns `Tenant.holder` for each role that was made for a Database, by the role's name."""
     return {str(name): str(holder) for name, holder in connection.execute(_HOLDERS, {"mark": _MARK})}
+
+
+def remade_databases(connection: Connection) -> dict[str, bool]:
+    """Returns the tenants whose database was created with SQL, by `Tenant.holder`, and whether the tenant owns it."""
+    holders = holders_of_roles(connection)
+    return {holders[name]: bool(owns) for name, owns in connection.execute(_NEW_DATABASES) if name in holders}
 
 
 def refuse_if_tenant(connection: Connection, role: str) -> None:
