@@ -1,15 +1,23 @@
 """P15: what many idle lakebases cost the operator and the API server, and how long the operator takes to bring all of them up.
+P15-lost-node: how soon it replaces the primaries of a lost node, while lakebases come and go.
 
 The API server is real; nodes and members are simulated, and share the processor with the operator.
 """
 
+import itertools
 import os
 import subprocess
+import threading
+from collections.abc import Generator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from time import perf_counter
+from typing import cast
 
 from bench.report import Row, fact
 from bench.usage import cpu_seconds, resident_kib
-from lakebase_testing.kubernetes import Namespace, kubectl, wait_for
+from lakebase_operator.resources.kubernetes.meta import KINDS, LAKEBASE
+from lakebase_testing.kubernetes import Document, Namespace, kubectl, wait_for
 from lakebase_testing.metrics import buckets, quantile, samples, total, writes
 from lakebase_testing.waiting import hold
 from simulated_nodes.api_server import ApiServer
@@ -28,6 +36,15 @@ _BATCH = 50
 _QUIET_SECONDS = 300
 _SETTLED_SECONDS = 10
 _IDLE_SECONDS = 60
+# The goals of a lost node are for 300 lakebases, of which it has 30 primaries, while 20 are created and deleted each minute.
+_GOAL_WITH_LOST_NODE = 300
+_LAKEBASES_PER_LOST = 10
+_CHURN_SECONDS = 3 * _GOAL_WITH_LOST_NODE / LAKEBASES
+_SHORT_LIFE_SECONDS = 30
+_CHURN_BEFORE_SECONDS = 2 * _SHORT_LIFE_SECONDS
+_REPLACED_SECONDS = 300
+_LOOK_SECONDS = 0.25
+_CHART_LIMIT_MIB = 512
 _ROUND = "lakebase_operator_round_seconds"
 _GLANCES = "lakebase_operator_glances_total"
 
@@ -72,6 +89,87 @@ def measure() -> list[Row]:
         fact("P15-converge", f"until {LAKEBASES} lakebases are ready, declared {_BATCH} at a time", "s", converged),
         fact("P15-writes", f"writes to the API server in {_IDLE_SECONDS} s of {many}, leases aside", "", written, 0),
     ]
+
+
+def measure_lost_node() -> list[Row]:
+    """Cuts the power of every tenth primary at once, while other lakebases are created and deleted. Raises: Unavailable."""
+    with ApiServer() as server, Simulation() as simulation:
+        fleets = [_create_batch(simulation, it, min(_BATCH, LAKEBASES - it)) for it in range(0, LAKEBASES, _BATCH)]
+        with simulation.operator("operator") as operator:
+            wait_for("every lakebase is looked after", lambda: _looked_after(operator) == LAKEBASES, _READY_SECONDS)
+            primaries: dict[str, str] = {}
+            for fleet in fleets:
+                fleet.wait_ready(_READY_SECONDS, operator.check)
+                statuses = sorted(fleet.statuses().items())[::_LAKEBASES_PER_LOST]
+                primaries |= {
+                    KINDS[LAKEBASE].path(fleet.namespace.name, name): str(it["primary"]) for name, it in statuses
+                }
+            with _churn(simulation):
+                cpu, begun = cpu_seconds(operator.process.pid), perf_counter()
+                hold(_CHURN_BEFORE_SECONDS)
+                cores = (cpu_seconds(operator.process.pid) - cpu) / (perf_counter() - begun)
+                simulation.cut_power(set(primaries.values()))
+                seconds = _until_replaced(server, primaries)
+            peak_mib = resident_kib(operator.process.pid, peak=True) / 1024
+            assert "no longer leads" not in operator.process.log_text(), operator.last_lines()
+    print(f"  replaced after {', '.join(f'{it:.1f}' for it in seconds)} s", flush=True)
+    many, has_goal = (
+        f"{LAKEBASES} lakebases and {60 / _CHURN_SECONDS:g} new ones a minute",
+        LAKEBASES == _GOAL_WITH_LOST_NODE,
+    )
+    return [
+        fact(
+            "P15-lost-node",
+            f"until {len(primaries)} lost primaries are replaced, with {many}",
+            "s",
+            max(seconds),
+            10 if has_goal else None,
+        ),
+        fact(
+            "P15-churn-memory",
+            f"the operator's peak memory with {many}",
+            "MiB",
+            peak_mib,
+            _CHART_LIMIT_MIB if has_goal else None,
+        ),
+        fact("P15-churn-cpu", f"the operator's CPU with {many}", "cores", cores),
+    ]
+
+
+@contextmanager
+def _churn(simulation: Simulation) -> Generator[None]:
+    """Creates a lakebase every `_CHURN_SECONDS` during the block, and deletes each after `_SHORT_LIFE_SECONDS`."""
+    namespace, ended = Namespace("bench-churn", has_object_store=False), threading.Event()
+
+    def churn() -> None:
+        begun, names = perf_counter(), list[str]()
+        for count in itertools.count():
+            if ended.wait(begun + count * _CHURN_SECONDS - perf_counter()):
+                return
+            if len(names) * _CHURN_SECONDS >= _SHORT_LIFE_SECONDS:
+                namespace.kubectl("delete", "lakebase", names.pop(0), "--wait=false")
+            names += Fleet(namespace, 1, simulation.object_storage, first=LAKEBASES + count).names
+
+    with ThreadPoolExecutor(1) as thread:
+        churning = thread.submit(churn)
+        try:
+            yield
+        finally:
+            ended.set()
+        churning.result()
+
+
+def _until_replaced(server: ApiServer, primaries: Mapping[str, str]) -> list[float]:
+    """Returns the seconds until each lakebase has finished a failover. primaries: the lost ones, by the lakebase's path."""
+    begun, seconds = perf_counter(), dict[str, float]()
+    while left := primaries.keys() - seconds.keys():
+        assert perf_counter() - begun < _REPLACED_SECONDS, f"not replaced: {sorted(left)}"
+        hold(_LOOK_SECONDS)
+        for path in left:
+            status = cast("Document", server.request("GET", path)["status"])
+            if status.get("primary") not in (None, "", primaries[path]) and not status.get("failover"):
+                seconds[path] = perf_counter() - begun
+    return sorted(seconds.values())
 
 
 def _create_batch(simulation: Simulation, first: int, count: int) -> Fleet:

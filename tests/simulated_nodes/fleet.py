@@ -13,7 +13,7 @@ class Fleet:
 
     def __init__(self, namespace: Namespace, count: int, object_storage: str, *, first: int = 0) -> None:
         """first: the number in the first name. Simulated members need names that differ across namespaces, too."""
-        self._namespace = namespace
+        self.namespace = namespace
         self.names = [f"lb-{number:03}" for number in range(first, first + count)]
         spec = {
             "compute": {"replicas": 1},
@@ -29,7 +29,7 @@ class Fleet:
 
     def statuses(self) -> dict[str, Document]:
         """Returns each lakebase's status by name; empty if the lakebase has no status yet."""
-        return {str(item["metadata"]["name"]): item.get("status", {}) for item in self._namespace.listed("lakebase")}
+        return {str(item["metadata"]["name"]): item.get("status", {}) for item in self.namespace.listed("lakebase")}
 
     def wait_ready(self, seconds: float, check: Callable[[], None] = lambda: None) -> None:
         """Waits until all lakebases are Ready. Raises: AssertionError with those that are not, or whatever `check` raises."""

@@ -8,7 +8,7 @@ import logging
 import shutil
 import ssl
 import tomllib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -107,6 +107,8 @@ class Nodes:
         self._tasks = asyncio.TaskGroup()
         self.at: dict[str, Container] = {}
         """Running containers, by pod address."""
+        self.powerless: dict[str, str] = {}
+        """The addresses of the pods whose node is lost, by pod UID."""
         self.certificates: dict[str, ssl.SSLContext] = {}
         """Members' TLS contexts, by server name. Lakebase names must therefore be unique across namespaces."""
 
@@ -123,6 +125,13 @@ class Nodes:
         assert len(found) == 1, f"{len(found)} pods {name} run"
         assert isinstance(found[0].member, Agent), f"{name} would be started again by its node"
         await self._end(found[0], _KILLED)
+
+    def cut_power(self, names: Collection[str]) -> None:
+        """Stops these pods' members without a report, and no longer completes the pods' deletion."""
+        for uid, container in list(self._containers.items()):
+            if metadata(container.pod)["name"] in names:
+                self.powerless[uid] = container.address
+                self._stop(container.pod)
 
     def asked(self, container: Container, method: str, path: str, body: Object) -> Object:
         """Returns a member's response to an admin request. Raises: Refused."""
@@ -179,7 +188,7 @@ class Nodes:
         """Takes the next step in a pod's life cycle."""
         uid, status = str(metadata(pod)["uid"]), cast("Object", pod["status"])
         container = self._containers.get(uid)
-        if is_gone:
+        if is_gone or uid in self.powerless:
             self._stop(pod)
         elif "deletionTimestamp" in metadata(pod):
             if container is not None:

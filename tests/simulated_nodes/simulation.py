@@ -11,7 +11,7 @@ import json
 import shutil
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Generator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from types import TracebackType
@@ -73,7 +73,7 @@ class Simulation:
             stack.enter_context(self._network)
             home = self.directory / "postgres"
             home.mkdir()
-            postgres = StockServer.create(home, base_backup())
+            postgres = self.postgres = StockServer.create(home, base_backup())
             stack.callback(postgres.stop)
             postgres.start()
             with postgres.connect() as connection:
@@ -109,6 +109,10 @@ class Simulation:
     def kill(self, compute: str) -> None:
         """Stops a compute as SIGKILL would."""
         asyncio.run_coroutine_threadsafe(self._nodes.kill(compute), self._loop).result(_CALL_SECONDS)
+
+    def cut_power(self, pods: Collection[str]) -> None:
+        """Stops pods as the loss of their node would: they answer nothing, and nobody reports their end."""
+        self._loop.call_soon_threadsafe(self._nodes.cut_power, pods)
 
     def wait_quiet(self, seconds: float) -> None:
         """Waits until no operator has written for so long, counted from now at the earliest. Raises: AssertionError."""
@@ -189,7 +193,11 @@ class Simulation:
     async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answers an admin request as the member whose pod has the destination address."""
         assert request.transport is not None
-        container = self._nodes.at.get(destination(request.transport.get_extra_info("sockname")))
+        address = destination(request.transport.get_extra_info("sockname"))
+        if address in self._nodes.powerless.values():
+            # Hangs until the client disconnects, which cancels this handler.
+            await asyncio.Event().wait()
+        container = self._nodes.at.get(address)
         if container is None:
             request.transport.abort()
             return web.Response()
