@@ -106,3 +106,11 @@ def test_a_branch_without_a_spec_is_invalid_only_while_its_namespace_is_not_bein
 
     assert status(namespace) == 422
     assert status(going) in (403, 404)
+
+
+def test_an_autoscaler_can_read_the_scale_of_a_branch_without_replicas(namespace: DirectNamespace) -> None:
+    """Regression: the API server answered 500, because the default of 0 was not stored."""
+    namespace.kubectl("create", "-f", "-", text=json.dumps(manifest("scaled")))
+
+    assert json.loads(namespace.kubectl("get", "branch/scaled", "--subresource=scale", "-o", "json"))["kind"] == "Scale"
+    namespace.remove("branch", "scaled")

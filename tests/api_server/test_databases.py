@@ -52,6 +52,13 @@ def test_a_database_follows_its_permission_and_keeps_its_name(
     assert texts["ca.crt"] == texts_of(cast("Object", home.get("secret", "demo-ca")))["ca.crt"]
     assert "True" in namespace.kubectl("get", "lbdb", "--no-headers").split()
 
+    # Regression: a database that was made again locked its owner out, and was open to all others.
+    with simulation.postgres.connect() as connection:
+        connection.execute("DROP DATABASE orders")
+        connection.execute("CREATE DATABASE orders OWNER orders")
+        is_open = "SELECT has_database_privilege('public', 'orders', 'CONNECT')"
+        wait_for("it is closed again", lambda: connection.execute(is_open).fetchone() == (False,), 60)
+
     namespace.kubectl("delete", "lbdb/orders")
     declare(home)
     wait_reason(home, "NameTaken")

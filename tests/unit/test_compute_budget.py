@@ -149,7 +149,7 @@ def test_the_hold_moves_on_without_a_gap(tmp_path: Path, monkeypatch: pytest.Mon
     ]
 
     async def drain() -> None:
-        async with scene(store) as found:
+        async with scene(store, compute={"replicas": 1}) as found:
             budget, now = ComputeBudget(found.platform.parts.writer), 0.0
             budget.record = events.append
             for pause, on_cordoned, expected in rounds:
@@ -159,7 +159,7 @@ def test_the_hold_moves_on_without_a_gap(tmp_path: Path, monkeypatch: pytest.Mon
 
     asyncio.run(drain())
     assert [(it.reason, "mine" in it.message) for it in events] == [("BudgetUnsafe", True)]
-    assert not has_budget_after_round(store, paused=True), "nobody would move it"
+    assert not has_budget_after_round(store, compute={"replicas": 1}, paused=True), "nobody would move it"
 
 
 def test_computes_have_a_budget_only_while_one_can_take_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -155,6 +155,7 @@ spec:
                     minimum: 0
                     type: integer
                     format: int64
+                    default: 0
                   spares:
                     description: Computes that wait for a failover without running PostgreSQL. Not inherited from the lakebase.
                     maximum: 4
@@ -291,6 +292,7 @@ spec:
                     - message: write cpu, memory or both, each with min and max
                       rule: has(self.cpu) || has(self.memory)
                 type: object
+                default: {}
               pageServers:
                 description: The page servers of a branch.
                 properties:

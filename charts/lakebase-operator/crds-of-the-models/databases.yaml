@@ -45,6 +45,17 @@ spec:
                 type: string
                 description: 'Name of the database and of its owner in PostgreSQL. Unset: `metadata.name`. A change leaves the old database
                   behind.'
+              passwordSecret:
+                description: 'On Kubernetes, a Secret with the key `password` and the label `lakebase.dev/database=NAME`, which the
+                  operator only reads. Unset: the password is in the Secret NAME-database, and is random if that is new.'
+                properties:
+                  name:
+                    maxLength: 200
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                type: object
             required:
             - cluster
             type: object

@@ -362,10 +362,11 @@ async def _run() -> None:
     MetricsServer(settings.metrics_port, registry).start("metrics")
     try:
         if settings.has_ui:
+            # Lambdas, because `fleet` is replaced.
             documents: Documents = {
                 "state": lambda chosen: _document(fleet, lease, settings, chosen),
-                "history": history_for_page(lambda name: fleet.page_servers(name)),  # noqa: PLW0108  # `fleet` is replaced.
-                "statements": statements_for_page(lambda name: fleet.primary(name)),  # noqa: PLW0108  # `fleet` is replaced.
+                "history": history_for_page(lambda name: fleet.page_servers(name)),
+                "statements": statements_for_page(lambda name: fleet.primary(name)),
             }
             serve(UI_PORT, documents)
         while not ending.is_set() and await _until(ending, lease.acquire()):
@@ -409,7 +410,7 @@ async def _until(ending: asyncio.Event, work: Coroutine[None, None, None]) -> bo
 async def _lead(
     fleet: Fleet, api: Api, lease: Lease, settings: Settings, access: Access, ending: asyncio.Event
 ) -> bool:
-    """Leads until `ending` is set or the lease is lost, and closes the fleet and its client. Returns whether the lease is held."""
+    """Leads until `ending` is set or the lease is lost, then closes `fleet` and `api`. Returns whether the lease is held."""
     is_held = True
     async with asyncio.TaskGroup() as tasks:
         work = [

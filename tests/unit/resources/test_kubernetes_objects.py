@@ -27,7 +27,7 @@ from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.kubernetes.endpoints import Target, endpoint, targets
 from lakebase_operator.resources.kubernetes.export_pod import export_pod
 from lakebase_operator.resources.kubernetes.import_pod import import_pod
-from lakebase_operator.resources.kubernetes.job import place_of_computes
+from lakebase_operator.resources.kubernetes.job import mesh_opt_outs, place_of_computes, pod_beside_computes
 from lakebase_operator.resources.kubernetes.member import configuration, resource, safekeeper_budget, secret, service
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed, metadata
 from lakebase_operator.resources.kubernetes.network_policy import policies
@@ -114,7 +114,8 @@ def cluster_objects() -> list[Object]:
 def jobs_of(cluster: LakebaseCluster, defaults: Defaults = DEFAULTS) -> dict[str, Object]:
     """The pods of import and export, and the pod template of the removal Job."""
     spec = cluster.spec
-    remains = Remains("n", "u", "c", spec.object_storage, place_of_computes(spec), spec.page_servers.resources)
+    place = place_of_computes(spec) | mesh_opt_outs(spec.overlay.compute)
+    remains = Remains("n", "u", "c", spec.object_storage, place, spec.page_servers.resources)
     removal = cast("dict[str, Object]", removal_job(OWNER, read_remains(remains.text()), defaults, {})["spec"])
     return {
         "import": import_pod(cluster, OWNER, IDENTITY, 1, "first", defaults),
@@ -209,11 +210,32 @@ def test_import_and_removal_run_with_the_pod_settings_of_computes() -> None:
         assert len(found["containers"]) == 1
 
 
+def test_jobs_stay_out_of_a_mesh_with_the_computes() -> None:
+    """Beside Istio's sidecar, the removal's Job never ended. No other label may reach a job: a Service may select by it."""
+    noted = {
+        "labels": {"sidecar.istio.io/inject": "false", "app": "db"},
+        "annotations": {"linkerd.io/inject": "disabled"},
+    }
+    cluster = demo(overlay={"compute": {"metadata": noted}})
+    beside = pod_beside_computes(cluster.spec, metadata(OWNER, "demo-backup"), {"name": "backup"}, DEFAULTS)
+
+    for document in (*jobs_of(cluster).values(), beside):
+        found = cast("dict[str, dict[str, str]]", document["metadata"])
+        assert (found["labels"]["sidecar.istio.io/inject"], "app" in found["labels"]) == ("false", False)
+        assert found["annotations"]["linkerd.io/inject"] == "disabled"
+
+
 def test_the_removal_job_ignores_privileges_in_its_secret() -> None:
     """The settings of the removal job are in a Secret. A user who may write Secrets must not be able to create privileged pods
     that way.
     """
-    remains = Remains("n", "u", "c", CLUSTER.spec.object_storage, {"hostPID": True, "serviceAccountName": "admin"})
+    remains = Remains(
+        "n",
+        "u",
+        "c",
+        CLUSTER.spec.object_storage,
+        {"hostPID": True, "serviceAccountName": "admin", "metadata": {"labels": {"identity": "admin"}}},
+    )
 
     assert removal_job(OWNER, remains, DEFAULTS, {}) == removal_job(OWNER, replace(remains, place={}), DEFAULTS, {})
 

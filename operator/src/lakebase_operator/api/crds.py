@@ -298,6 +298,11 @@ def _root(kind: Kind) -> Schema:
         # The API server has its own schemas for `apiVersion`, `kind` and `metadata`.
         "properties": {"spec": _structural(fields["spec"], models), "status": status},
     }
+    if kind.is_declared:
+        # The API server cannot read the scale of an object that lacks the field, so even a default of 0 is stored.
+        compute = cast("dict[str, dict[str, dict[str, Schema]]]", root["properties"])["spec"]["properties"]["compute"]
+        cast("dict[str, Schema]", compute["properties"])["replicas"].setdefault("default", 0)
+        compute.setdefault("default", {})
     if kind.rules:
         root["x-kubernetes-validations"] = list(kind.rules)
     return root

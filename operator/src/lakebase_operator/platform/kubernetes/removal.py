@@ -18,7 +18,7 @@ from lakebase_operator.platform.kubernetes.ownership import is_left_over
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.storage import places
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, annotations, labels, metadata
-from lakebase_operator.resources.kubernetes.job import place_of_computes
+from lakebase_operator.resources.kubernetes.job import mesh_opt_outs, place_of_computes
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.removal import REMOVAL, Remains, read_remains, removal_job, removal_note
 
@@ -63,7 +63,7 @@ class Removal:
                 self._deleted_uid = uid
 
     def _text(self, note: Object, spec: ClusterSpec, identity: str) -> str:
-        uid, place = str(metadata(note)["uid"]), place_of_computes(spec)
+        uid, place = str(metadata(note)["uid"]), place_of_computes(spec) | mesh_opt_outs(spec.overlay.compute)
         of = spec.page_servers.resources
         return Remains(uid, self._owner.uid, identity, spec.object_storage, place, of).text()
 

@@ -6,7 +6,13 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.compute import Volume
 from lakebase_operator.api.status import Identity
-from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes, reader_certificate, shell
+from lakebase_operator.resources.kubernetes.job import (
+    job_spec,
+    new_job_pod,
+    place_of_computes,
+    reader_certificate,
+    shell,
+)
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
 from lakebase_operator.resources.kubernetes.pod import claim_spec
@@ -56,7 +62,7 @@ def export_pod(
         reader_certificate(servers[0]),
     ]
     meta = metadata(owner, naming.export_job(owner.name), role=EXPORT)
-    return with_object_storage(new_object("Pod", meta, spec=spec), storage)
+    return with_object_storage(new_job_pod(cluster.spec, meta, spec), storage)
 
 
 def new_claim(name: str, namespace: str, size_bytes: int) -> Object:

@@ -21,10 +21,11 @@ from lakebase_operator.resources.kubernetes.job import (
     UNDISTURBED,
     job_spec,
     literal,
+    new_job_pod,
     place_of_computes,
     shell,
 )
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PodSite
@@ -123,7 +124,7 @@ def import_pod(
         kept = {name: value for name, value in security.items() if not name.startswith("fsGroup")}
         spec["securityContext"] = kept if user is None else {**kept, "runAsUser": user, "runAsGroup": user}
     meta = metadata(owner, name, role=IMPORT, annotations={naming.ANNOTATION_REVISION: key, **UNDISTURBED})
-    document = new_object("Pod", meta, spec={**spec, "volumes": volumes})
+    document = new_job_pod(cluster.spec, meta, {**spec, "volumes": volumes})
     document = with_object_storage(document, storage, first_shards_variables(cluster.spec))
     return document if restore is None else with_backup_storage(document, restore.storage)
 

@@ -29,6 +29,8 @@ _STOP_SECONDS = 5
 """A job that runs beside the computes may be killed at any moment, so a drain need not wait for it."""
 _PLACE = ("affinity", "imagePullSecrets", "nodeSelector", "priorityClassName", "tolerations")
 _USER = ("runAsUser", "runAsGroup", "fsGroup")
+_NO_MESH = {"sidecar.istio.io/inject": "false", "istio.io/dataplane-mode": "none", "linkerd.io/inject": "disabled"}
+"""Labels or annotations that keep a pod out of a service mesh. A mesh's sidecar may keep a job's pod from ever ending."""
 
 
 def place(pod_spec: Mapping[str, object]) -> Object:
@@ -42,6 +44,25 @@ def place(pod_spec: Mapping[str, object]) -> Object:
 def place_of_computes(spec: ClusterSpec) -> Object:
     """Returns the nodes, the image registry and the user that the manifest declares for computes."""
     return place(cast("Object", spec.overlay.compute.get("spec") or {}))
+
+
+def mesh_opt_outs(pod: Mapping[str, object]) -> Object:
+    """Returns the patch with those labels and annotations of a pod that keep it out of a mesh; empty if it has none.
+
+    Others are not passed on to jobs: Services select by them, and webhooks grant credentials for them.
+    """
+    meta, found = pod.get("metadata"), Object()
+    for part in ("labels", "annotations"):
+        given = cast("Object", meta).get(part) if isinstance(meta, dict) else None
+        entries = cast("Object", given).items() if isinstance(given, dict) else ()
+        if kept := {key: value for key, value in _NO_MESH.items() if (key, value) in entries}:
+            found[part] = kept
+    return {"metadata": found} if found else {}
+
+
+def new_job_pod(spec: ClusterSpec, meta: Object, job: Object) -> Object:
+    """Returns the pod with this metadata and `spec`. It stays out of a mesh if the computes do."""
+    return merged(new_object("Pod", meta, spec=job), mesh_opt_outs(spec.overlay.compute))
 
 
 def literal(arguments: Sequence[str]) -> list[str]:
@@ -85,4 +106,4 @@ def pod_beside_computes(
         where["affinity"] = {"nodeAffinity": affinity["nodeAffinity"]}
     job = job_spec(container, spec.page_servers.resources, where, defaults)
     job |= {"terminationGracePeriodSeconds": _STOP_SECONDS, "volumes": [*SCRATCH_VOLUMES, *volumes]}
-    return new_object("Pod", meta, spec=job)
+    return new_job_pod(spec, meta, job)

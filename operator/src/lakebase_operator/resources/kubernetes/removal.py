@@ -15,9 +15,10 @@ from pydantic import TypeAdapter
 from lakebase_operator import naming
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.object_storage import ObjectStorage
-from lakebase_operator.resources.kubernetes.job import job_spec, place
+from lakebase_operator.resources.kubernetes.job import job_spec, mesh_opt_outs, place
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
+from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.templates import Defaults
 
 REMOVAL = "removal"
@@ -39,7 +40,7 @@ class Remains:
     """UUID of the lakebase in object storage."""
     storage: ObjectStorage
     place: Object = field(default_factory=Object)
-    """The nodes, the image registry and the user of the lakebase's computes."""
+    """The nodes, the image registry and the user of the lakebase's computes, and their `mesh_opt_outs`."""
     resources: Resources = field(default_factory=Resources)
     """The resources of the lakebase's page servers."""
 
@@ -89,11 +90,12 @@ def removal_job(owner: Owner, remains: Remains, defaults: Defaults, known: Mappi
     if storage.service_account_name:
         storage, given = storage.model_copy(update={"credentials": None}), dict(known)
     meta = metadata(owner, naming.removal(owner.name, remains.identity), role=REMOVAL, owned=False)
+    # The pod gets the labels, too, because network policies may select by them.
+    pod = merged({"metadata": {"labels": meta["labels"]}, "spec": spec}, mesh_opt_outs(remains.place))
     job: Object = {
         "backoffLimit": _ATTEMPTS_MAX,
         "activeDeadlineSeconds": _DAY_SECONDS,
         "ttlSecondsAfterFinished": _DAY_SECONDS,
-        # The pod gets the labels, too, because network policies may select by them.
-        "template": with_object_storage({"metadata": {"labels": meta["labels"]}, "spec": spec}, storage, given),
+        "template": with_object_storage(pod, storage, given),
     }
     return new_object("Job", meta, spec=job)
