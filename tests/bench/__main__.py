@@ -89,7 +89,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
         ("P15", "P15-round", "P15-memory", "P15-start", "P15-converge", "P15-writes"),
         operator_load.measure,
     ),
-    "lost_node": (("P15-lost-node", "P15-churn-memory", "P15-churn-cpu"), operator_load.measure_lost_node),
+    "lost_node": (("lost-node", "lost-node-memory", "lost-node-cpu"), operator_load.measure_lost_node),
     "rig_check": (("rig-check",), check.measure),
     **{name: ((name,), partial(deployed.measure, name)) for name in deployed.RUNS},
 }

@@ -1,5 +1,5 @@
 """P15: what many idle lakebases cost the operator and the API server, and how long the operator takes to bring all of them up.
-P15-lost-node: how soon it replaces the primaries of a lost node, while lakebases come and go.
+lost-node: how soon it replaces the primaries of a lost node, while lakebases come and go.
 
 The API server is real; nodes and members are simulated, and share the processor with the operator.
 """
@@ -108,31 +108,33 @@ def measure_lost_node() -> list[Row]:
                 cpu, begun = cpu_seconds(operator.process.pid), perf_counter()
                 hold(_CHURN_BEFORE_SECONDS)
                 cores = (cpu_seconds(operator.process.pid) - cpu) / (perf_counter() - begun)
+                cpu = cpu_seconds(operator.process.pid)
                 simulation.cut_power(set(primaries.values()))
                 seconds = _until_replaced(server, primaries)
+                cpu = cpu_seconds(operator.process.pid) - cpu
             peak_mib = resident_kib(operator.process.pid, peak=True) / 1024
             assert "no longer leads" not in operator.process.log_text(), operator.last_lines()
-    print(f"  replaced after {', '.join(f'{it:.1f}' for it in seconds)} s", flush=True)
+    print(f"  replaced after {', '.join(f'{it:.1f}' for it in seconds)} s, with {cpu:.2f} s of CPU", flush=True)
     many, has_goal = (
         f"{LAKEBASES} lakebases and {60 / _CHURN_SECONDS:g} new ones a minute",
         LAKEBASES == _GOAL_WITH_LOST_NODE,
     )
     return [
         fact(
-            "P15-lost-node",
+            "lost-node",
             f"until {len(primaries)} lost primaries are replaced, with {many}",
             "s",
             max(seconds),
             10 if has_goal else None,
         ),
         fact(
-            "P15-churn-memory",
+            "lost-node-memory",
             f"the operator's peak memory with {many}",
             "MiB",
             peak_mib,
             _CHART_LIMIT_MIB if has_goal else None,
         ),
-        fact("P15-churn-cpu", f"the operator's CPU with {many}", "cores", cores),
+        fact("lost-node-cpu", f"the operator's CPU with {many}", "cores", cores),
     ]
 
 

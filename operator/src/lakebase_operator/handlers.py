@@ -461,7 +461,7 @@ async def wait_for_definition(api: Api, namespace: str) -> None:
     was_missing = False
     while await _lacks_definition(api, namespace):
         if not was_missing:
-            _log.warning("no lakebase is managed until crds/ is installed")
+            _log.warning("nothing is managed until crds/ is installed")
         was_missing = True
         await asyncio.sleep(_RETRY_SECONDS)
     # kopf reads the list of API groups, which follows a new definition with some delay.

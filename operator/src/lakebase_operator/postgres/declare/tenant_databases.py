@@ -152,7 +152,7 @@ def holders_of_roles(connection: Connection) -> dict[str, str]:
 def remade_databases(connection: Connection) -> dict[str, bool]:
     """Returns the tenants whose database was created with SQL, by `Tenant.holder`, and whether the tenant owns it."""
     holders = holders_of_roles(connection)
-    return {holders[name]: bool(owns) for name, owns in connection.execute(_NEW_DATABASES) if name in holders}
+    return {holders[str(name)]: bool(owns) for name, owns in connection.execute(_NEW_DATABASES) if name in holders}
 
 
 def refuse_if_tenant(connection: Connection, role: str) -> None:
