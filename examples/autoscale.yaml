@@ -4,6 +4,7 @@ kind: LakebaseCluster
 metadata:
   name: elastic
 spec:
+  size: medium
   postgres:
     majorVersion: 18
   pageServers:

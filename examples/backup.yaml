@@ -16,12 +16,14 @@ spec:
     verify:
       sql: SELECT count(*) > 0 FROM pg_tables # a check of your own: an error or `false` fails the verification
   # The rest is the same as in cluster.yaml.
+  size: small
   postgres:
     majorVersion: 18
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}
   compute:
+    replicas: 2
     cache: {size: 1Gi}
   pageServers:
     shards: 2

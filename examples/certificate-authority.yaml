@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: signed
 spec:
+  size: small
   postgres:
     majorVersion: 18
   certificateAuthority:

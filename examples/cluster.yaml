@@ -1,11 +1,11 @@
 # A first lakebase. Run it on this machine with `lakebase-operator local up -f examples/cluster.yaml`, or with `kubectl apply`.
-# Everything but objectStorage.url may be left out. On Kubernetes it requests 160 GiB of volumes: 20 for each safekeeper, 50 for each
-# page server (safekeepers.storage.size, pageServers.cache.size).
+# Everything but objectStorage.url may be left out. On Kubernetes it requests 15 GiB of volumes.
 apiVersion: lakebase.dev/v1alpha1
 kind: LakebaseCluster
 metadata:
   name: demo
 spec:
+  size: small # or medium, or large; the fields below override it: docs/guides/sizing.md
   postgres:
     majorVersion: 18 # or 17
     parameters:

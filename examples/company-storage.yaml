@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: inhouse
 spec:
+  size: medium
   postgres:
     majorVersion: 18
   objectStorage:

@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: disposable
 spec:
+  size: small
   postgres:
     majorVersion: 18
   deletionPolicy: Delete # the default, Retain, keeps the data

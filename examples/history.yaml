@@ -9,12 +9,14 @@ spec:
     history: 7d # how far back branches, restores and exports reach
     undoFor: 2d # how long a restore can be undone; the default is 1d
   # The rest is the same as in cluster.yaml.
+  size: small
   postgres:
     majorVersion: 18
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}
   compute:
+    replicas: 2
     cache: {size: 1Gi}
   pageServers:
     shards: 2

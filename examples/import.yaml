@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: imported
 spec:
+  size: medium
   bootstrap:
     import:
       from:

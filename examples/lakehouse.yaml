@@ -13,12 +13,14 @@ spec:
     tables: ["public.*"]
     every: 10s
   # The rest is the same as in cluster.yaml.
+  size: small
   postgres:
     majorVersion: 18
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}
   compute:
+    replicas: 2
     cache: {size: 1Gi}
   pageServers:
     shards: 2

@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: fast
 spec:
+  size: large
   postgres:
     majorVersion: 18
   compute:

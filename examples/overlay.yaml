@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: placed
 spec:
+  size: small
   postgres:
     majorVersion: 18
   overlay:

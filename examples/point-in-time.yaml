@@ -6,6 +6,7 @@ kind: LakebaseCluster
 metadata:
   name: before
 spec:
+  size: small
   postgres: # as in the original
     majorVersion: 18
     parameters:

@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: pooled
 spec:
+  size: small
   postgres:
     majorVersion: 18
   pooler:

@@ -1,11 +1,12 @@
-# Production sizes on Amazon S3: 19 CPUs, 59 GiB of memory and 550 GiB of volumes.
-# docs/guides/kubernetes.md prepares the bucket and its Secret.
+# Production sizes on Amazon S3: 15.5 CPUs, 59 GiB of memory and 550 GiB of volumes.
+# docs/guides/kubernetes.md prepares the buckets and their Secrets.
 apiVersion: lakebase.dev/v1alpha1
 kind: LakebaseCluster
 metadata:
   name: shop
   namespace: shop
 spec:
+  size: large # requests, limits and disks of all members: docs/guides/sizing.md
   mustSurvive: Zone # waits for nodes in three zones; with fewer zones, write Node
   postgres:
     majorVersion: 18
@@ -15,25 +16,19 @@ spec:
       database: shop
       owner: shop
   compute:
-    replicas: 2
-    resources:
-      requests: {cpu: "4", memory: 16Gi}
-      limits: {memory: 16Gi} # 60 % of it become shared_buffers
-    cache: {size: 10Gi} # with WAL and sorts, each node must have 15Gi free; add a storageClass to use a volume instead
-  safekeepers:
-    resources:
-      requests: {cpu: "1", memory: 1Gi}
-      limits: {memory: 1Gi}
-    storage: {size: 50Gi} # use your fastest disks: every commit waits for them
+    replicas: 2 # one is enough for a failover
   pageServers:
-    shards: 4 # can change while clients work; each shard uses one core
-    resources:
-      requests: {cpu: "1", memory: 2Gi}
-      limits: {memory: 2Gi} # a page server sizes its caches by this limit
-    cache: {size: 100Gi}
+    shards: 4 # leave it out, and their number follows data and load
   objectStorage:
     url: s3://shop-lakebase/production
     credentials: {secretName: shop-bucket}
+  backup:
+    to: # in another account and region, with keys of its own
+      url: s3://shop-backups/production
+      credentials: {secretName: shop-backups}
+    schedule: "0 */6 * * *" # in UTC
+    keep: {last: 8, daily: 7, weekly: 4}
+    prove: weekly # a throw-away PostgreSQL is started from the backup, and checked
   retention:
     history: 7d # how far back branches, restores and exports reach
     historySize: 20Gi # so much recent WAL is kept in any case

@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: restored
 spec:
+  size: small
   bootstrap:
     restore:
       from: s3://backups/demo

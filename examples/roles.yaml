@@ -24,12 +24,14 @@ spec:
       schemas: [{name: orders}]
       extensions: [{name: pg_trgm}]
   # The rest is the same as in cluster.yaml.
+  size: small
   postgres:
     majorVersion: 18
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}
   compute:
+    replicas: 2
     cache: {size: 1Gi}
   pageServers:
     shards: 2

@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: sleepy
 spec:
+  size: small
   postgres:
     majorVersion: 18
   compute:

@@ -5,6 +5,7 @@ kind: LakebaseCluster
 metadata:
   name: standby
 spec:
+  size: small
   standby:
     from: s3://backups/demo
     endpoint: http://objectstore:9000 # the server of objectstore.yaml

@@ -20,7 +20,7 @@ _ORDER = (
     *("test_branch_manifests", "test_manifests", "test_role_secrets"),
     "test_standby",
     # The lakebase `demo` may not exist yet.
-    *("test_many", "test_names"),
+    *("test_many", "test_small", "test_names"),
     # These share one lakebase. The first expects that it has had no failover, and the last deletes its namespace.
     *("test_branches", "test_databases", "test_networks", "test_faults", "test_deletion"),
     # These share the next one. The first changes its members for good, and the last deletes it.

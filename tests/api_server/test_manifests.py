@@ -17,9 +17,9 @@ from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.templates import Defaults
-from lakebase_testing.examples import example_manifest, lakebase_examples
+from lakebase_testing.examples import demo_without_size, example_manifest, lakebase_examples
 from lakebase_testing.grammar import cases
-from lakebase_testing.kubernetes import TOP, CommandFailed, Document, Lakebase, Namespace, wait_for
+from lakebase_testing.kubernetes import CommandFailed, Document, Lakebase, Namespace, wait_for
 from simulated_nodes.direct_namespace import DirectNamespace
 
 # The operator creates these kinds once and never applies them again.
@@ -34,7 +34,7 @@ def declared(namespace: Namespace) -> Lakebase:
 
 def example(**changes: object) -> Document:
     """Returns examples/cluster.yaml with the values at the given dotted paths replaced. None removes a field."""
-    document = cast("Document", yaml.safe_load((TOP / "examples" / "cluster.yaml").read_text()))
+    document = demo_without_size()
     for path, value in changes.items():
         *parents, last = path.split(".")
         place = document
@@ -55,6 +55,7 @@ def example(**changes: object) -> Document:
         ("spec.objectStorage.kmsKey", "$(AWS_SECRET_ACCESS_KEY)", "spec.objectStorage.kmsKey in body should match"),
         ("spec.backup.to", {"url": "gs://far/demo", "kmsKey": "alias/shop"}, "kmsKey is for s3:// only"),
         ("spec.services.rw.ipFamilyPolicy", "IPv6", 'Unsupported value: "IPv6"'),
+        ("spec.size", "huge", 'Unsupported value: "huge"'),
         ("spec.computes", 3, 'unknown field "spec.computes"'),
         ("spec.retention.history", "0s", "write 1s to 3650d"),
         ("spec.postgres.majorVersion", 16, "Unsupported value: 16"),
@@ -124,6 +125,7 @@ def test_invalid_manifest_is_refused_with_a_helpful_message(
     [
         ("spec.safekeepers.storage.size", "1Gi", "spec.safekeepers.storage.size: a disk cannot shrink"),
         ("spec.pageServers.cache.size", "1Gi", "spec.pageServers.cache.size: a disk cannot shrink"),
+        ("spec.size", "small", "spec.safekeepers.storage.size: a disk cannot shrink"),
         ("spec.bootstrap.initdb.postInitSQL", ["select 1"], "it was carried out when the lakebase was made"),
     ],
 )
@@ -145,6 +147,26 @@ def test_value_can_be_corrected_until_it_is_in_force(
     namespace.patch_status("lakebase", declared.name, dict.fromkeys(in_force))
 
     assert expected in str(refused.value)
+
+
+def test_size_may_change_while_no_volume_shrinks(declared: Lakebase, namespace: DirectNamespace) -> None:
+    """A cache on the node's disk is no volume."""
+    in_force = {"safekeepers": "20Gi", "pageServers": "50Gi"}
+    namespace.patch_status("lakebase", declared.name, {"volumes": in_force})
+    small = {"spec.size": "small", "spec.safekeepers.storage.size": "20Gi"}
+
+    for changes in (small, {"spec.size": "medium"}, {"spec.size": "large"}):
+        namespace.dry_run(example(**changes))
+    with pytest.raises(CommandFailed, match=r"spec\.pageServers\.cache\.size: a disk cannot shrink"):
+        namespace.dry_run(example(**small, **{"spec.pageServers.cacheOnNode": False}))
+    namespace.patch_status("lakebase", declared.name, {"volumes": None})
+
+
+def test_api_server_fills_in_nothing_that_depends_on_the_size(namespace: DirectNamespace) -> None:
+    """Not even an empty disk, which released operators would refuse."""
+    spec = cast("dict[str, Document]", namespace.dry_run(example_manifest("small.yaml"))["spec"])
+
+    assert not {"replicas", "cache", "storage"} & {*spec["compute"], *spec["safekeepers"], *spec["pageServers"]}
 
 
 def test_stream_stays_while_it_may_promise_a_limit(namespace: Namespace) -> None:
@@ -241,6 +263,8 @@ ACCEPTED = [
     "compute: {cache: {size: 1e10}, replicas: 0x2}",
     "compute: {cache: {size: 20G}, replicas: 2.0}",
     "compute: {replicas: , resources: }",
+    "compute: {cache: {storageClass: fast}}",
+    "size: large",
     "postgres: {parameters: {jit: , work_mem: 1MB}}",
     "safekeepers: {storage: {size: 21474836480}}",
     "retention:",

@@ -23,6 +23,7 @@ from bench.report import Row, compare, fact
 from bench.slow_relay import slow_relay
 from bench.terabyte_steps import BACKUPS, OWN, STEP_SECONDS, STEPS, Sample, Steps
 from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.size import written_out
 from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.resources.disk_budgets import disk_budgets
 from lakebase_testing.environment import Unavailable, environment, scratch
@@ -166,7 +167,7 @@ def _peak_rows(gb: int, used: Mapping[tuple[str, str], int], spec: ClusterSpec) 
 @contextmanager
 def _running(store: Store, *, has_backup: bool) -> Generator[tuple[LargeLakebase, Steps, Counter[tuple[str, str]]]]:
     """A lakebase like the production example on a copy of the store, with S3's latency."""
-    example = cast("dict[str, Any]", example_manifest("production.yaml"))["spec"]
+    example = cast("dict[str, Any]", written_out(cast("dict[str, Any]", example_manifest("production.yaml"))["spec"]))
     with ExitStack() as stack:
         port, bucket, keys = stack.enter_context(s3_server())
         relay = stack.enter_context(slow_relay(port, S3_LATENCY_SECONDS))

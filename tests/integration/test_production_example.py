@@ -45,6 +45,7 @@ def scaled_down(url: str, **sections: object) -> LocalLakebase:
     manifest = cast("dict[str, Any]", example_manifest("production.yaml"))
     spec = manifest["spec"]
     del spec["postgres"]["hba"]  # It demands TLS, which only Kubernetes offers to clients.
+    del spec["backup"]  # Its bucket does not exist here.
     spec["compute"]["cache"] = spec["pageServers"]["cache"] = {"size": "1Gi"}
     if not IS_SOAK:
         spec["compute"]["replicas"], spec["pageServers"]["shards"] = 1, 2

@@ -1,7 +1,7 @@
 """The manifests of `examples/`, so that tests of a feature run what users copy."""
 
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import yaml
 
@@ -26,3 +26,10 @@ def example_manifest(file: str) -> dict[str, object]:
 def example_field(file: str, name: str) -> object:
     """Returns one field of an example's spec, for a test that adds the feature to a lakebase of its own."""
     return cast("dict[str, object]", example_manifest(file)["spec"])[name]
+
+
+def demo_without_size() -> dict[str, Any]:
+    """Returns cluster.yaml as released operators read it, too: without limits, and with a volume for each page server."""
+    document = cast("dict[str, Any]", example_manifest("cluster.yaml"))
+    del document["spec"]["size"]
+    return document

@@ -20,6 +20,7 @@ import yaml
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_testing import waiting
 from lakebase_testing.environment import TESTED_MAJOR
+from lakebase_testing.examples import demo_without_size
 from lakebase_testing.settled import unsettled
 
 TOP = Path(__file__).parents[2]
@@ -184,18 +185,18 @@ class Lakebase:
     """The entries of `status.members` that stand for pods of its own."""
 
     def __init__(self, namespace: Namespace, **spec: object) -> None:
-        """Creates the lakebase from examples/cluster.yaml. `spec` replaces parts of its spec.
+        """Creates the lakebase from examples/cluster.yaml without its size. `spec` replaces parts of its spec.
 
-        Each role gets a CPU request, and the major is the tested one unless `spec` names another.
+        Without a size each role gets a CPU request, and the major is the tested one unless `spec` names another.
         """
         self.namespace = namespace
-        document = cast("dict[str, dict[str, object]]", yaml.safe_load((TOP / "examples" / "cluster.yaml").read_text()))
+        document = cast("dict[str, dict[str, object]]", demo_without_size())
         document["metadata"]["name"] = self.name
         document["spec"] |= spec
         postgres = cast("Document", spec.get("postgres", {}))
         major = postgres.get("majorVersion", TESTED_MAJOR)
         document["spec"]["postgres"] = {**cast("Document", document["spec"]["postgres"]), "majorVersion": major}
-        for role in ("compute", "safekeepers", "pageServers"):
+        for role in () if "size" in spec else ("compute", "safekeepers", "pageServers"):
             document["spec"][role] = {"resources": _SHARE, **cast("Document", document["spec"][role])}
         namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(document))
 

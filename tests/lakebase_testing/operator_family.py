@@ -13,7 +13,7 @@ from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object
 from lakebase_testing.api_in_memory import ApiInMemory, served
-from lakebase_testing.examples import example_manifest
+from lakebase_testing.examples import demo_without_size
 from lakebase_testing.operator_scene import OWNER
 
 _GROUP = "/apis/lakebase.dev/v1alpha1/namespaces/shop"
@@ -29,7 +29,7 @@ def uid_of(name: str) -> str:
 
 def write_lakebase(store: ApiInMemory, status: ClusterStatus, **spec: object) -> Object:
     """Stores `demo` with this status, and returns it. spec: replaces parts of examples/cluster.yaml."""
-    document = example_manifest("cluster.yaml")
+    document = cast("dict[str, object]", demo_without_size())
     declared = {**cast("Object", document["spec"]), **spec}
     meta = {"name": OWNER.name, "namespace": OWNER.namespace, "uid": OWNER.uid, "generation": 1}
     return store.write(DEMO, {**document, "metadata": meta, "spec": declared, "status": _written(status)})

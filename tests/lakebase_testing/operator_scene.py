@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-import yaml
 
 from lakebase_operator import naming
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
@@ -28,8 +27,8 @@ from lakebase_operator.resources.member_manifest import digest
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map
 from lakebase_testing.api_in_memory import ApiInMemory, served
+from lakebase_testing.examples import demo_without_size
 
-_EXAMPLE = Path(__file__).parents[2] / "examples" / "cluster.yaml"
 OWNER = Owner("demo", "shop", "u")
 SHOP = "/api/v1/namespaces/shop"
 STATUS = "/apis/lakebase.dev/v1alpha1/namespaces/shop/lakebaseclusters/demo/status"
@@ -86,7 +85,7 @@ async def scene(
 
     status: what an earlier operator has stored.
     """
-    document: dict[str, dict[str, object]] = yaml.safe_load(_EXAMPLE.read_text())
+    document: dict[str, dict[str, object]] = demo_without_size()
     document["spec"] |= spec
     named = {"name": owner.name, "namespace": owner.namespace, "uid": owner.uid}
     meta = {**named, "resourceVersion": "1", "generation": 1}

@@ -198,7 +198,8 @@ class Nodes:
         elif container is not None or uid in self._gone or status.get("phase") in ("Failed", "Succeeded"):
             return
         elif "nodeName" not in cast("Object", pod["spec"]):
-            await self._api.bind(pod)
+            if not cast("Object", pod["spec"]).get("schedulingGates"):
+                await self._api.bind(pod)
         elif (job := _JOBS.get(labels(pod)[naming.LABEL_ROLE])) is not None:
             job(cast("list[dict[str, list[str]]]", cast("Object", pod["spec"])["containers"])[0]["args"])
             await self._report(pod, ended(pod, 0, datetime.now(UTC)))

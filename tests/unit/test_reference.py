@@ -33,8 +33,8 @@ def test_committed_reference_is_up_to_date(written: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     ("name", "line"),
     [
-        ("custom-resources.md", "| `compute.replicas` | 0 to 16 | `2` |"),
-        ("custom-resources.md", "| `safekeepers.storage.size` | size | `20Gi` |"),
+        ("custom-resources.md", "| `compute.replicas` | 0 to 16 | | Unset: by `spec.size`, or else 2. |"),
+        ("custom-resources.md", "| `retention.historySize` | size | `1Gi` |"),
         ("custom-resources.md", "| `objectStorage.credentials.secretName` | text | |"),
         ("custom-resources.md", "`certificateAuthority`, `kmsKey`, as in `objectStorage`."),
         ("custom-resources.md", "| `lakehouse.every` | [duration](times.md#durations), 1s to 1h |"),

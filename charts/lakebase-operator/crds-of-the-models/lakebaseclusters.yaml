@@ -30,6 +30,14 @@ spec:
           spec:
             description: What the user declares.
             properties:
+              size:
+                description: 'Sets the members'' requests, limits and disks, one replica, and the shards, unless you write these fields.
+                  Unset: no requests and limits, and each field''s own default.'
+                enum:
+                - small
+                - medium
+                - large
+                type: string
               postgres:
                 description: The PostgreSQL that computes run.
                 properties:
@@ -664,7 +672,7 @@ spec:
                     minimum: 0
                     type: integer
                     format: int64
-                    default: 2
+                    description: 'Unset: by `spec.size`, or else 2.'
                   spares:
                     description: Computes that wait for a failover without running PostgreSQL. They serve no reads, and start with an
                       empty cache.
@@ -812,14 +820,11 @@ spec:
                         x-kubernetes-validations:
                         - message: 'a number alone is bytes: write a unit, as in 20Gi'
                           rule: type(self) != int || self >= 1000000
+                        description: 'Unset: by `spec.size`, or else 10Gi.'
                       storageClass:
                         description: 'The Kubernetes StorageClass. Empty: the default class, or for a compute its node''s disk.'
                         type: string
-                    required:
-                    - size
                     type: object
-                    default:
-                      size: 10Gi
                   walSize:
                     pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
                     x-kubernetes-int-or-string: true
@@ -881,7 +886,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: 'one query may need more than that at once: write at least cache: {size: 16Mi}'
-                  rule: '!has(self.cache) || (type(self.cache.size) == int ? double(self.cache.size) : quantity(self.cache.size).asApproximateFloat())
+                  rule: '!has(self.cache) || !has(self.cache.size) || (type(self.cache.size) == int ? double(self.cache.size) : quantity(self.cache.size).asApproximateFloat())
                     >= double(16777216)'
                 - message: 'storageSleepAfter counts from the sleep of the computes: add sleepAfter, or leave it out'
                   rule: '!has(self.storageSleepAfter) || has(self.sleepAfter)'
@@ -997,14 +1002,11 @@ spec:
                         x-kubernetes-validations:
                         - message: 'a number alone is bytes: write a unit, as in 20Gi'
                           rule: type(self) != int || self >= 1000000
+                        description: 'Unset: by `spec.size`, or else 20Gi.'
                       storageClass:
                         description: 'The Kubernetes StorageClass. Empty: the default class, or for a compute its node''s disk.'
                         type: string
-                    required:
-                    - size
                     type: object
-                    default:
-                      size: 20Gi
                   replaceAfter:
                     description: A safekeeper that has not answered for this long is replaced. On Kubernetes the replacement needs a
                       node without another safekeeper.
@@ -1103,7 +1105,7 @@ spec:
                     - message: write a max that is at least min
                       rule: self.min <= self.max
                   cache:
-                    description: Local disk of each page server. It can grow, but not shrink.
+                    description: Local disk of each page server. A volume can grow, but not shrink.
                     properties:
                       size:
                         pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
@@ -1111,14 +1113,15 @@ spec:
                         x-kubernetes-validations:
                         - message: 'a number alone is bytes: write a unit, as in 20Gi'
                           rule: type(self) != int || self >= 1000000
+                        description: 'Unset: by `spec.size`, or else 50Gi.'
                       storageClass:
                         description: 'The Kubernetes StorageClass. Empty: the default class, or for a compute its node''s disk.'
                         type: string
-                    required:
-                    - size
                     type: object
-                    default:
-                      size: 50Gi
+                  cacheOnNode:
+                    type: boolean
+                    description: 'On Kubernetes, keep the cache on the node''s disk instead of a volume. Each new pod then starts with
+                      an empty cache. `size: small` sets it, unless you write `cache`.'
                   resources:
                     description: Resource requests and limits of the container, as in a pod.
                     properties:
@@ -4429,14 +4432,32 @@ spec:
           message: 'metadata.name: 1 to 40 characters a-z, 0-9 and ''-'', beginning with a letter, not ending with ''-'''
         - rule: '!self.metadata.name.endsWith(''-sk'') && !self.metadata.name.endsWith(''-ps'')'
           message: 'metadata.name: has a reserved ending: write a name without -sk or -ps at its end'
-        - rule: '!(self.spec.safekeepers.storage.size != oldSelf.spec.safekeepers.storage.size && has(self.status) && has(self.status.volumes)
-            && has(self.status.volumes.safekeepers)) || (type(self.spec.safekeepers.storage.size) == int ? double(self.spec.safekeepers.storage.size)
-            : quantity(self.spec.safekeepers.storage.size).asApproximateFloat()) >= quantity(self.status.volumes.safekeepers).asApproximateFloat()'
-          message: 'spec.safekeepers.storage.size: a disk cannot shrink: write at least the former size'
-        - rule: '!(self.spec.pageServers.cache.size != oldSelf.spec.pageServers.cache.size && has(self.status) && has(self.status.volumes)
-            && has(self.status.volumes.pageServers)) || (type(self.spec.pageServers.cache.size) == int ? double(self.spec.pageServers.cache.size)
-            : quantity(self.spec.pageServers.cache.size).asApproximateFloat()) >= quantity(self.status.volumes.pageServers).asApproximateFloat()'
-          message: 'spec.pageServers.cache.size: a disk cannot shrink: write at least the former size'
+        - rule: '!(has(self.status) && has(self.status.volumes) && has(self.status.volumes.safekeepers)) || false || (has(self.spec.safekeepers.storage)
+            && has(self.spec.safekeepers.storage.size) ? (type(self.spec.safekeepers.storage.size) == int ? double(self.spec.safekeepers.storage.size)
+            : quantity(self.spec.safekeepers.storage.size).asApproximateFloat()) : (!has(self.spec.size) ? 21474836480.0 : self.spec.size
+            == ''small'' ? 5368709120.0 : self.spec.size == ''medium'' ? 21474836480.0 : self.spec.size == ''large'' ? 53687091200.0
+            : 0.0)) == (has(oldSelf.spec.safekeepers.storage) && has(oldSelf.spec.safekeepers.storage.size) ? (type(oldSelf.spec.safekeepers.storage.size)
+            == int ? double(oldSelf.spec.safekeepers.storage.size) : quantity(oldSelf.spec.safekeepers.storage.size).asApproximateFloat())
+            : (!has(oldSelf.spec.size) ? 21474836480.0 : oldSelf.spec.size == ''small'' ? 5368709120.0 : oldSelf.spec.size == ''medium''
+            ? 21474836480.0 : oldSelf.spec.size == ''large'' ? 53687091200.0 : 0.0)) || (has(self.spec.safekeepers.storage) && has(self.spec.safekeepers.storage.size)
+            ? (type(self.spec.safekeepers.storage.size) == int ? double(self.spec.safekeepers.storage.size) : quantity(self.spec.safekeepers.storage.size).asApproximateFloat())
+            : (!has(self.spec.size) ? 21474836480.0 : self.spec.size == ''small'' ? 5368709120.0 : self.spec.size == ''medium'' ? 21474836480.0
+            : self.spec.size == ''large'' ? 53687091200.0 : 0.0)) >= quantity(self.status.volumes.safekeepers).asApproximateFloat()'
+          message: 'spec.safekeepers.storage.size: a disk cannot shrink: write at least the former size, also beside a smaller spec.size'
+        - rule: '!(has(self.status) && has(self.status.volumes) && has(self.status.volumes.pageServers)) || (has(self.spec.pageServers.cacheOnNode)
+            ? self.spec.pageServers.cacheOnNode : has(self.spec.size) && self.spec.size == ''small'' && !(has(self.spec.pageServers.cache)
+            && (has(self.spec.pageServers.cache.size) || has(self.spec.pageServers.cache.storageClass)))) || (has(self.spec.pageServers.cache)
+            && has(self.spec.pageServers.cache.size) ? (type(self.spec.pageServers.cache.size) == int ? double(self.spec.pageServers.cache.size)
+            : quantity(self.spec.pageServers.cache.size).asApproximateFloat()) : (!has(self.spec.size) ? 53687091200.0 : self.spec.size
+            == ''small'' ? 536870912.0 : self.spec.size == ''medium'' ? 53687091200.0 : self.spec.size == ''large'' ? 107374182400.0
+            : 0.0)) == (has(oldSelf.spec.pageServers.cache) && has(oldSelf.spec.pageServers.cache.size) ? (type(oldSelf.spec.pageServers.cache.size)
+            == int ? double(oldSelf.spec.pageServers.cache.size) : quantity(oldSelf.spec.pageServers.cache.size).asApproximateFloat())
+            : (!has(oldSelf.spec.size) ? 53687091200.0 : oldSelf.spec.size == ''small'' ? 536870912.0 : oldSelf.spec.size == ''medium''
+            ? 53687091200.0 : oldSelf.spec.size == ''large'' ? 107374182400.0 : 0.0)) || (has(self.spec.pageServers.cache) && has(self.spec.pageServers.cache.size)
+            ? (type(self.spec.pageServers.cache.size) == int ? double(self.spec.pageServers.cache.size) : quantity(self.spec.pageServers.cache.size).asApproximateFloat())
+            : (!has(self.spec.size) ? 53687091200.0 : self.spec.size == ''small'' ? 536870912.0 : self.spec.size == ''medium'' ? 53687091200.0
+            : self.spec.size == ''large'' ? 107374182400.0 : 0.0)) >= quantity(self.status.volumes.pageServers).asApproximateFloat()'
+          message: 'spec.pageServers.cache.size: a disk cannot shrink: write at least the former size, also beside a smaller spec.size'
         - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.declared) && self.status.bootstrap.declared)
             || has(self.spec.bootstrap.restore) || self.spec.bootstrap == oldSelf.spec.bootstrap'
           message: 'spec.bootstrap.initdb.postInitSQL: it was carried out when the lakebase was made: leave it as it was'

@@ -8,6 +8,10 @@ permission to delete the object, so `delete` is granted even for kinds that the 
 - apiGroups: [lakebase.dev]
   resources: [lakebaseclusters, databases]
   verbs: [get, list, watch]
+# Only to fill in `spec.compute.replicas`, whose default depends on `spec.size`.
+- apiGroups: [lakebase.dev]
+  resources: [lakebaseclusters]
+  verbs: [patch]
 - apiGroups: [lakebase.dev]
   resources: [lakebaseclusters/status, branches/status, databases/status]
   verbs: [update]

@@ -88,6 +88,12 @@ rules:
 - apiGroups:
   - lakebase.dev
   resources:
+  - lakebaseclusters
+  verbs:
+  - patch
+- apiGroups:
+  - lakebase.dev
+  resources:
   - lakebaseclusters/status
   - branches/status
   - databases/status

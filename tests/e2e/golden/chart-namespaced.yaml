@@ -155,6 +155,12 @@ rules:
 - apiGroups:
   - lakebase.dev
   resources:
+  - lakebaseclusters
+  verbs:
+  - patch
+- apiGroups:
+  - lakebase.dev
+  resources:
   - lakebaseclusters/status
   - branches/status
   - databases/status
@@ -333,6 +339,12 @@ rules:
   - get
   - list
   - watch
+- apiGroups:
+  - lakebase.dev
+  resources:
+  - lakebaseclusters
+  verbs:
+  - patch
 - apiGroups:
   - lakebase.dev
   resources:

@@ -53,11 +53,9 @@ def test_the_example_has_the_documented_size() -> None:
 def test_the_example_says_how_much_it_asks_for() -> None:
     """At a cloud, these disks cost money, also for a first try."""
     spec = read_cluster(EXAMPLE).spec
-    volumes = (
-        spec.safekeepers.count * spec.safekeepers.storage.size
-        + spec.page_servers.first_shards * spec.page_servers.cache.size
-    )
+    volumes = spec.safekeepers.count * spec.safekeepers.storage.size
 
+    assert spec.page_servers.cache_on_node
     assert f"{volumes >> 30} GiB of volumes" in EXAMPLE
 
 
@@ -374,7 +372,7 @@ def test_an_empty_field_counts_as_absent() -> None:
 
     spec = parse_cluster(document).spec
 
-    assert (spec.compute.replicas, spec.postgres.parameters) == (2, {"work_mem": "1MB"})
+    assert (spec.compute.replicas, spec.postgres.parameters) == (1, {"work_mem": "1MB"})
 
 
 def test_what_kubectl_prints_is_a_manifest() -> None:

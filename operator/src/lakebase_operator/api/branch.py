@@ -148,6 +148,7 @@ def hosted(branch: Branch, base: ClusterSpec) -> HostedBranch:
             shards=own.page_servers.shards,
             resources=own.page_servers.resources or base.page_servers.resources,
             cache=base.page_servers.cache,
+            cache_on_node=base.page_servers.cache_on_node,
         ),
         "backup": None,
         "pooler": None,

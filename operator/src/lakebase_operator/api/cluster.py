@@ -32,9 +32,10 @@ from lakebase_operator.api.object_storage import (
 from lakebase_operator.api.pgbouncer_hba import check_behind_pooler
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.postgres import Postgres
-from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in, within
+from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, parse_size, size_in, within
 from lakebase_operator.api.roles import DeclaredDatabases, DeclaredRoles, Ensure, check_against_bootstrap
 from lakebase_operator.api.services import ClusterServices
+from lakebase_operator.api.size import SIZES, LakebaseSize, written_out
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.survival import Survives
 
@@ -48,18 +49,33 @@ PERIOD_MS_MAX = 3650 * 86_400_000
 """The longest history, and the longest life of a kept state or a branch."""
 
 
-def _only_grows(where: str, role: str) -> tuple[str, str]:
+def _disk_size(of: str, role: str, disk: str) -> str:
+    """Returns a CEL expression for the bytes of a disk in the object `of`: as written, or else by `spec.size`."""
+    path = f"{of}.spec.{role}.{disk}"
+    sizes = {size: parse_size(cast("dict[str, str]", it[role][disk])["size"]) for size, it in SIZES.items()}
+    named = "".join(f"{of}.spec.size == '{size}' ? {sizes[size]}.0 : " for size in LakebaseSize)
+    unwritten = f"(!has({of}.spec.size) ? {sizes[None]}.0 : {named}0.0)"
+    return f"(has({path}) && has({path}.size) ? {size_in(f'{path}.size')} : {unwritten})"
+
+
+_CACHE_IS_ON_NODE = (
+    "(has(self.spec.pageServers.cacheOnNode) ? self.spec.pageServers.cacheOnNode : "
+    "has(self.spec.size) && self.spec.size == 'small' && !(has(self.spec.pageServers.cache) && "
+    "(has(self.spec.pageServers.cache.size) || has(self.spec.pageServers.cache.storageClass))))"
+)
+
+
+def _only_grows(role: str, disk: str, unless: str = "false") -> tuple[str, str]:
     """Returns the rule that a persistent disk cannot shrink below the size that all disks of its role have reached.
 
     A declared size that no disk ever had may be corrected.
     """
     known = f"self.status.volumes.{role}"
     is_known = f"has(self.status) && has(self.status.volumes) && has({known})"
-    is_changed = f"self.spec.{where} != oldSelf.spec.{where}"
-    fits = f"{size_in(f'self.spec.{where}')} >= quantity({known}).asApproximateFloat()"
+    new, old = (_disk_size(of, role, disk) for of in ("self", "oldSelf"))
     return (
-        f"!({is_changed} && {is_known}) || {fits}",
-        f"spec.{where}: a disk cannot shrink: write at least the former size",
+        f"!({is_known}) || {unless} || {new} == {old} || {new} >= quantity({known}).asApproximateFloat()",
+        f"spec.{role}.{disk}.size: a disk cannot shrink: write at least the former size, also beside a smaller spec.size",
     )
 
 
@@ -75,8 +91,8 @@ def _stays_after_restore(name: str, empty: str) -> tuple[str, str]:
 
 
 CHANGES = rules(
-    _only_grows("safekeepers.storage.size", "safekeepers"),
-    _only_grows("pageServers.cache.size", "pageServers"),
+    _only_grows("safekeepers", "storage"),
+    _only_grows("pageServers", "cache", unless=_CACHE_IS_ON_NODE),
     (
         "!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.declared) && "
         "self.status.bootstrap.declared) || has(self.spec.bootstrap.restore) || self.spec.bootstrap == oldSelf.spec.bootstrap",
@@ -170,7 +186,11 @@ class PageServers(Model):
     autoscale: Autoscale | None = None
     """Add page servers when they are busy or behind for minutes, and merge them after a day of being idle."""
     cache: Volume = Volume(size=50 << 30)
-    """Local disk of each page server. It can grow, but not shrink."""
+    """Local disk of each page server. A volume can grow, but not shrink."""
+    cache_on_node: Annotated[bool, Field(strict=True)] | None = Field(default=None, exclude_if=lambda it: it is None)
+    """On Kubernetes, keep the cache on the node's disk instead of a volume. Each new pod then starts with an empty cache.
+    `size: small` sets it, unless you write `cache`.
+    """
     resources: Resources = Resources()
 
     @property
@@ -273,6 +293,7 @@ class Overlay(Model):
 class ClusterSpec(Model):
     """What the user declares."""
 
+    size: LakebaseSize | None = Field(default=None, exclude_if=lambda value: value is None)
     postgres: Postgres = Postgres()
     standby: Standby | None = Field(default=None, exclude_if=lambda value: value is None)
     bootstrap: Bootstrap = Field(
@@ -342,6 +363,11 @@ class ClusterSpec(Model):
     def needs_tls(self) -> bool:
         """Whether PostgreSQL has to offer TLS with its member's certificate, also on one machine."""
         return bool(self.services.hostnames or self.certified_roles)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _with_size(cls, document: object) -> object:
+        return written_out(cast("dict[str, object]", document)) if isinstance(document, dict) else document
 
     @field_validator("bootstrap")
     @classmethod

@@ -42,7 +42,8 @@ class Compute(Model):
     model_config = ConfigDict(
         json_schema_extra=rules(
             (
-                f"!has(self.cache) || {size_in('self.cache.size')} >= double({COMPUTE_CACHE_BYTES_MIN})",
+                "!has(self.cache) || !has(self.cache.size) || "
+                f"{size_in('self.cache.size')} >= double({COMPUTE_CACHE_BYTES_MIN})",
                 f"one query may need more than that at once: write at least cache: {{size: {COMPUTE_CACHE_BYTES_MIN >> 20}Mi}}",
             ),
             ("!has(self.storageSleepAfter) || has(self.sleepAfter)", _STORAGE_SLEEP_ADVICE),

@@ -21,6 +21,7 @@ from lakebase_operator.api.database import NAME_LENGTH_MAX, RESERVED, RESERVED_N
 from lakebase_operator.api.docstrings import field_docstrings
 from lakebase_operator.api.members import Compute, PageServerShard, Safekeeper
 from lakebase_operator.api.quantities import format_duration, format_size
+from lakebase_operator.api.size import SIZES
 from lakebase_operator.api.status import UNSEEN
 from lakebase_operator.naming import API_GROUP, API_VERSION, CLUSTER_PATTERN, MEMBER_ENDS
 
@@ -298,14 +299,30 @@ def _root(kind: Kind) -> Schema:
         # The API server has its own schemas for `apiVersion`, `kind` and `metadata`.
         "properties": {"spec": _structural(fields["spec"], models), "status": status},
     }
-    if kind.is_declared:
+    if kind.model is Branch:
         # The API server cannot read the scale of an object that lacks the field, so even a default of 0 is stored.
         compute = cast("dict[str, dict[str, dict[str, Schema]]]", root["properties"])["spec"]["properties"]["compute"]
         cast("dict[str, Schema]", compute["properties"])["replicas"].setdefault("default", 0)
         compute.setdefault("default", {})
+    if kind.model is LakebaseCluster:
+        _leave_to_size(cast("dict[str, Schema]", root["properties"])["spec"], SIZES[None])
     if kind.rules:
         root["x-kubernetes-validations"] = list(kind.rules)
     return root
+
+
+def _leave_to_size(schema: Schema, defaults: Mapping[str, object]) -> None:
+    """Moves the defaults that depend on `spec.size` into the descriptions: filled in, they would override every size."""
+    for name, default in defaults.items():
+        field = cast("dict[str, Schema]", schema["properties"])[name]
+        is_object = isinstance(default, dict)
+        # A disk gets no `{}` in its place, which released operators would refuse.
+        if field.pop("required", None) or not is_object:
+            field.pop("default", None)
+        if is_object:
+            _leave_to_size(field, cast("dict[str, object]", default))
+        else:
+            field["description"] = f"{field.get('description', '')} Unset: by `spec.size`, or else {default}.".strip()
 
 
 def _structural(schema: Schema, models: Mapping[str, Schema]) -> Schema:

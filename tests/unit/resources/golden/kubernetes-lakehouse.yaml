@@ -86,7 +86,11 @@ spec:
       containerPort: 7005
     resources:
       requests:
-        ephemeral-storage: 4864Mi
+        cpu: 100m
+        memory: 256Mi
+        ephemeral-storage: 2304Mi
+      limits:
+        memory: 1Gi
     securityContext:
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true

@@ -19,7 +19,7 @@ from lakebase_operator.resources.kubernetes.import_pod import import_pod
 from lakebase_operator.resources.kubernetes.job_pod import job_pod
 from lakebase_operator.resources.kubernetes.member import companions, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, pod, template, volume_claim
+from lakebase_operator.resources.kubernetes.pod import disk_of, pod, template, volume_claim
 from lakebase_operator.resources.kubernetes.proxies import shared_by
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.kubernetes.templates import OPERATOR_IMAGE, Defaults
@@ -27,6 +27,7 @@ from lakebase_operator.resources.lakehouse import lake_replica, mirror
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pooler_config import pooler, proxy
 from lakebase_operator.resources.preloads import preload_settings
+from lakebase_operator.resources.roles import Disk
 from lakebase_operator.resources.shard_map import shard_map
 from lakebase_operator.resources.site import Role
 from lakebase_operator.user_messages import CommandFailed
@@ -138,7 +139,7 @@ def _member(cluster: LakebaseCluster, owner: Owner, manifest: Manifest, defaults
     keep = spec.deletion_policy is DeletionPolicy.RETAIN
     claim = volume_claim(manifest.name, owner, manifest.role, of.volume, manifest.labels, keep)
     return [
-        *([claim] if manifest.role in CLAIM_ROLES else []),
+        *([claim] if disk_of(manifest.role, of) is Disk.CLAIM else []),
         *companions(manifest, owner),
         pod(manifest, owner, of),
     ]

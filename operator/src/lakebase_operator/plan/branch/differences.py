@@ -145,6 +145,8 @@ def volumes(draft: Draft) -> Volumes | None:
     known = draft.stored.volumes or Volumes()
     safekeepers = _size(draft, Role.SAFEKEEPER, draft.spec.safekeepers.storage.size) or known.safekeepers
     page_servers = _size(draft, Role.PAGE_SERVER, draft.spec.page_servers.cache.size) or known.page_servers
+    if draft.spec.page_servers.cache_on_node:
+        page_servers = Volumes().page_servers
     found = Volumes(safekeepers=safekeepers, page_servers=page_servers)
     return None if found == Volumes() else found
 

@@ -32,6 +32,7 @@ TAKEOVER_STEP = 1 << 32
 """A copy that takes over its original's shards raises their generations to a multiple of this. The original's operator adds one
 at a time, after failed starts, and never catches up.
 """
+_POD_GONE = "its page server's cache has gone with its pod"
 
 
 def reconcile_shards(draft: Draft, log: Log) -> None:
@@ -47,7 +48,7 @@ def reconcile_shards(draft: Draft, log: Log) -> None:
             shards.append(grant.but(generation=grant.generation + 1, disk=""))
             moved.add(grant.shard)
             text = f"shard {grant.shard}: {why}; generation {grant.generation + 1} begins on {name}"
-            draft.event("ShardMoved", text, warning=True)
+            draft.event("ShardMoved", text, warning=why != _POD_GONE)
         elif not grant.disk and member is not None and _has_generation(member, grant):
             shards.append(grant.but(disk=member.disk))
         else:
@@ -93,6 +94,9 @@ def _lost(draft: Draft, log: Log, grant: ShardGrant, member: ObservedMember | No
     if member is not None and has_begun and not member.running and member.quick_ends >= QUICK_ENDS_MAX:
         # Its generation may have been claimed from another disk. Only a higher one helps then, and it costs only the cache.
         return f"its page server has ended soon after its start {member.quick_ends} times"
+    if draft.spec.page_servers.cache_on_node and draft.site.has_volumes and (member is None or not member.disk):
+        # Its files are written before its pod is made, so a refused pod looks like a disk that has come and gone.
+        return _POD_GONE if grant.disk or (has_begun and member is not None and member.running) else ""
     if not grant.disk:
         return "its page server's disk is gone" if has_begun and member is not None and not member.disk else ""
     if member is None or not member.disk:

@@ -21,10 +21,11 @@ from lakebase_operator.platform.kubernetes.watch_cache import annotations, metad
 from lakebase_operator.resources.kubernetes.member import KIND_OF, companions, configuration
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.overlay import sets_memory
-from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, certificate, pod, template, volume_claim
+from lakebase_operator.resources.kubernetes.pod import certificate, disk_of, pod, template, volume_claim
 from lakebase_operator.resources.kubernetes.quota import has_room_without
 from lakebase_operator.resources.kubernetes.templates import Template
 from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.roles import Disk
 from lakebase_operator.resources.site import Role
 
 
@@ -60,7 +61,7 @@ class MemberApplier:
                 await self._parts.certify(manifest, cluster.spec, kept=kept)
                 await self._dry_run(manifest, declared, live)
             return
-        if role in CLAIM_ROLES:
+        if disk_of(role, declared) is Disk.CLAIM:
             claim = volume_claim(name, owner, role, declared.volume, manifest.labels, kept)
             if not await self._writer.ensure_claim(claim, declared.volume):
                 if present is not None:
@@ -132,6 +133,9 @@ class MemberApplier:
             last = process_of(ended, now)
             # By force if the process has provably ended: the node's cleanup takes seconds, and the new pod needs the name.
             await self._writer.delete_pod(ended, force=not last.running)
+        if used.is_on_node:
+            # The cache from before `cacheOnNode`.
+            await self._writer.delete("PersistentVolumeClaim", name)
         quick_ends, avoided = last.quick_ends if last is not None else 0, self._abandoned_nodes.get(name, "")
         document = pod(manifest, self._owner, used, quick_ends, (avoided, self._nodes.zone_of(avoided)))
         # If the old pod still exists, nothing is created, and the next plan repeats the step.

@@ -6,7 +6,7 @@ import time
 from dataclasses import replace
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.cluster import Declared, LakebaseCluster
 from lakebase_operator.api.maintenance import Held
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Observed, ObservedFleet, Outcome, Step
@@ -24,6 +24,7 @@ from lakebase_operator.platform.kubernetes.custom_resources import (
     stored_status,
     with_mistake,
 )
+from lakebase_operator.platform.kubernetes.default_replicas import DefaultReplicas
 from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.observe import Observer
@@ -32,7 +33,7 @@ from lakebase_operator.platform.kubernetes.previous_spec import PreviousSpec
 from lakebase_operator.platform.kubernetes.running_images import running_images
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.turns import Turns
-from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, version
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata, version
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.site import Role
 
@@ -69,6 +70,7 @@ class KubernetesPlatform:
         writer, of_host = ObjectWriter(api, objects, owner_of(found)), host.parts if host is not None else None
         self.parts = Parts(writer, settings, self._previous.templates, of_host)
         self.observer = Observer(self.parts, nodes)
+        self._default_replicas = DefaultReplicas(api)
         self._applier = Applier(self.parts, nodes, self.seen)
         self._nodes = nodes
         self.budget = ComputeBudget(writer)
@@ -100,6 +102,9 @@ class KubernetesPlatform:
                     await self._applier.let_in()
         await self.budget.keep(cluster.spec, time.monotonic(), self._nodes.cordoned)
         found, declared, host = self.found, self._declared, None
+        if isinstance(cluster, LakebaseCluster) and cluster.metadata.generation == metadata(found)["generation"]:
+            self.seen(await self._default_replicas.fill_in(found, cluster.spec.compute.replicas))
+            found = self.found
         if isinstance(declared, AcceptedBranch):
             host = self._family.host(declared.declared(found, stored_status(found)))
         fleet, status, pods = ObservedFleet(), None, self.parts.settings.pods

@@ -53,6 +53,7 @@ from lakebase_operator.resources.kubernetes.pod import (
     CLAIM_ROLES,
     asks_for_too_much,
     disk_bytes,
+    has_claim,
     is_smaller,
     stays_small,
     template,
@@ -67,6 +68,7 @@ _STORE_SECONDS = 2.0
 # How long deleting a claim may take: its pod must go first, and then the storage class removes the volume.
 _DELETION_SECONDS = 60.0
 _VANISHED = "its pod was deleted before its node had confirmed its end"
+_NO_CLAIM: Object = {"metadata": {}}
 _UNBOUND = "unbound immediate PersistentVolumeClaims"
 
 
@@ -152,7 +154,10 @@ class Observer:
             # Even if its creation got no answer, the pod exists: only its exit can prove that the compute is not running.
             self._parts.unborn.discard(name)
         files = own(self._objects, self._owner, "ConfigMap", name)
-        claim = await self._get_confirmed("PersistentVolumeClaim", name) if role in CLAIM_ROLES else None
+        declared = template(cluster.spec, role, self._parts.pods)
+        is_on_node = role is Role.PAGE_SERVER and (declared.is_on_node if pod is None else not has_claim(pod))
+        needs_claim = role in CLAIM_ROLES and not is_on_node
+        claim = await self._get_confirmed("PersistentVolumeClaim", name) if needs_claim else None
         process = process_of(pod, now) if pod is not None else None
         if pod is None and role is Role.COMPUTE:
             process = self._parts.exits.get(name, now)
@@ -166,11 +171,13 @@ class Observer:
                 # safekeeper's volume holds the log, and is waited for.
                 disk = ""
         has_failed = role is not Role.COMPUTE and pod is not None and is_over(pod, now)
+        if is_on_node and pod is not None and not has_failed:
+            # The disk goes with the pod, so the next pod needs the next generation.
+            disk = "" if waits_for_dead_node(pod, _NO_CLAIM, self._nodes.is_down, now) else str(metadata(pod)["uid"])
         # A compute whose pod vanished without a reported exit may still be running on an unreachable node.
         is_lost = role is Role.COMPUTE and (
             process.abandoned if process is not None else name not in self._parts.unborn
         )
-        declared = template(cluster.spec, role, self._parts.pods)
         is_alone = role is Role.COMPUTE and cluster.spec.compute.count == 1
         return ObservedMember(
             name=name,
@@ -193,7 +200,9 @@ class Observer:
             revision=self._revision(pod, role, declared, now) if pod is not None else "",
             resize=resize_of(pod, declared, now) if pod is not None and is_at_work(pod) else None,
             requests=self._parts.requests.of(pod, declared, now) if role is Role.COMPUTE else None,
-            digest="" if has_failed else self._digest(name, role, files, claim, cluster.spec),
+            digest=""
+            if has_failed or (needs_claim and claim is None)
+            else self._digest(name, role, files, claim, cluster.spec),
             labels=made_for(files, claim),
             disk=disk,
             disk_bytes=disk_bytes(claim) if claim is not None else 0,
@@ -240,8 +249,6 @@ class Observer:
         if not self._owner.host:
             beside.append(("Secret", naming.authority(self._owner.name)))
         if files is None or not all(self._objects.is_in_place(kind, namespace, each) for kind, each in beside):
-            return ""
-        if claim is None and role in CLAIM_ROLES:
             return ""
         if claim is not None:
             volume = template(spec, role, self._parts.pods).volume

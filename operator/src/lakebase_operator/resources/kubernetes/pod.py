@@ -32,7 +32,7 @@ ZONE = "topology.kubernetes.io/zone"
 _HOSTNAME = "kubernetes.io/hostname"
 
 CLAIM_ROLES = tuple(role for role, record in ROLES.items() if record.disk is Disk.CLAIM)
-"""The members whose volumes outlive their pods."""
+"""The members whose volumes outlive their pods, unless `disk_of` says otherwise."""
 
 _SHARE = {"name": SHARE_VARIABLE, "valueFrom": {"resourceFieldRef": {"resource": "limits.ephemeral-storage"}}}
 """The container's limit on its node's disk, also one that a LimitRange has added. Without one, all that the node can allocate."""
@@ -78,6 +78,17 @@ def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
     return found if backup is None else replace(found, backup=backup)
 
 
+def disk_of(role: Role, of: Template) -> Disk:
+    """Returns where a pod of this template has its data directory."""
+    return Disk.SCRATCH if of.is_on_node else ROLES[role].disk
+
+
+def has_claim(made: Object) -> bool:
+    """Whether a member's pod has its data on a volume that outlives it."""
+    volumes = cast("dict[str, list[Object]]", made.get("spec") or {}).get("volumes") or []
+    return not any(it["name"] == "data" and "persistentVolumeClaim" not in it for it in volumes)
+
+
 def pod(
     manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avoided: tuple[str, str] = ("", "")
 ) -> Object:
@@ -86,7 +97,7 @@ def pod(
     The kubelet never restarts a compute: the plan decides whether it starts again, and in which role. The kubelet does restart
     all other members, also while the operator is down.
     """
-    role, record = manifest.role, ROLES[manifest.role]
+    role, record, disk = manifest.role, ROLES[manifest.role], disk_of(manifest.role, of)
     volume = of.volume.model_copy(update={"size": of.volume.size + manifest.more_disk_bytes})
     annotations = {
         naming.ANNOTATION_REVISION: manifest.revision,
@@ -103,7 +114,7 @@ def pod(
         "image": of.image,
         "command": [*record.program, "--config", f"{CONFIGURATION}/{next(iter(manifest.files))}"],
         "ports": [{"name": port.value, "containerPort": PORTS[port]} for port in record.ports],
-        "resources": resources(of.resources, scratch=volume if record.disk is Disk.SCRATCH else None),
+        "resources": resources(of.resources, scratch=volume if disk is Disk.SCRATCH else None),
         "securityContext": CONTAINER_SECURITY,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "readinessProbe": _probe(period=2, failures=2, path="/readyz")
@@ -134,7 +145,7 @@ def pod(
         "tolerations": _tolerations(role),
         "containers": [container],
         "volumes": [
-            {"name": "data", **_volume(manifest.name, role, volume)},
+            {"name": "data", **_volume(manifest.name, disk, volume)},
             {"name": "configuration", "configMap": {"name": manifest.name}},
             {"name": "certificates", "secret": {"secretName": certificate(manifest.name), "defaultMode": 0o440}},
             {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}},
@@ -289,11 +300,11 @@ def claim_spec(volume: Volume) -> Object:
     return spec
 
 
-def _volume(name: str, role: Role, volume: Volume) -> Object:
+def _volume(name: str, disk: Disk, volume: Volume) -> Object:
     """Returns the source of the data volume. A compute's volume is deleted with its pod, and is on the node's disk by default."""
-    if role in CLAIM_ROLES:
+    if disk is Disk.CLAIM:
         return {"persistentVolumeClaim": {"claimName": name}}
-    if ROLES[role].disk is Disk.MEMORY:
+    if disk is Disk.MEMORY:
         return {"emptyDir": {"medium": "Memory", "sizeLimit": format_size(volume.size)}}
     if volume.storage_class:
         return {"ephemeral": {"volumeClaimTemplate": {"spec": claim_spec(volume)}}}

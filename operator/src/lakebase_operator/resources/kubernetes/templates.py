@@ -25,6 +25,8 @@ _PROXY_RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory"
 """Without requests, a proxy would be the first pod that a busy node starves or evicts."""
 _PROXY_VOLUME = Volume.model_validate({"size": "64Mi"})
 """In memory: the sockets and generated files of a pooler or a proxy."""
+_BESIDE_CACHE_BYTES = 256 << 20
+"""What a page server requests of its node's disk for the layers that it is writing, and for its container's log."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +64,8 @@ class Template:
     """For the mirror: the Secret with the keys to its catalog."""
     scaled: tuple[str, ...] = ()
     """The resources whose requests follow the load once the pod runs. Not in the digest."""
+    is_on_node: bool = False
+    """For a page server: `volume` is on the node's disk, and goes with the pod."""
 
     @property
     def digest(self) -> str:
@@ -95,7 +99,11 @@ def page_server(spec: ClusterSpec, defaults: Defaults) -> Template:
     """Returns the template of the page servers."""
     declared, overlay, store = spec.page_servers, spec.overlay.page_servers, spec.object_storage
     image = defaults.engine_image
-    return Template(image, declared.resources, declared.cache, defaults, overlay, started_with(store), store)
+    if not declared.cache_on_node:
+        return Template(image, declared.resources, declared.cache, defaults, overlay, started_with(store), store)
+    disk = Volume.model_construct(size=declared.cache.size + _BESIDE_CACHE_BYTES)
+    read_once = started_with(store) | {"disk": "node"}
+    return Template(image, declared.resources, disk, defaults, overlay, read_once, store, is_on_node=True)
 
 
 def compute(spec: ClusterSpec, defaults: Defaults) -> Template:

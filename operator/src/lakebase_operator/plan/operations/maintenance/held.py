@@ -34,7 +34,7 @@ _OTHERS: Mapping[str, set[str]] = {
     "compute": {"cache", "wal_size", "temporary_size"},
     "pooler": {"resources", "read_only"},
     "safekeepers": {"resources"},
-    "page_servers": {"resources", "cache"},
+    "page_servers": {"resources", "cache", "cache_on_node"},
     "retention": {"history", "history_size"},
 }
 """The fields of `HeldSpec.others`. The way to object storage is not among them: its change is a repair."""
