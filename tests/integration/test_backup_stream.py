@@ -4,7 +4,8 @@ import json
 import shutil
 import time
 import uuid
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -17,12 +18,14 @@ from lakebase_testing.backups import RestoredCluster, exported_backup, lakebase,
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.environment import environment, is_root, scratch
+from lakebase_testing.http_proxy import serving
 from lakebase_testing.page_server_faults import split_first_shard
 from lakebase_testing.page_service import PageServiceSettings, storage_url
 from lakebase_testing.ports import free_port
 from lakebase_testing.postgres import value
 from lakebase_testing.process import Process
 from lakebase_testing.storage_faults import plain_file_instead
+from lakebase_testing.stream_buckets import LockedStream, ReadOnlyBucket, StrictBucket, WatchedBucket
 from lakebase_testing.waiting import hold, wait_for
 
 # Page servers upload nothing by themselves, so all that follows a backup has to come through the stream.
@@ -33,11 +36,14 @@ LOSS_SECONDS_MAX = 9
 
 
 class Shipper:
-    """A running shipper."""
+    """A running shipper. With `max_loss_ms` it promises that limit, and keeps a lease ready."""
 
-    def __init__(self, cluster: LocalCluster, url: str) -> None:
+    def __init__(self, cluster: LocalCluster, url: str, variables: Mapping[str, str], max_loss_ms: int = 0) -> None:
         name, admin_port, self.metrics_port = f"shipper-{uuid.uuid4().hex[:8]}", free_port(), free_port()
-        config = cluster.directory / f"{name}.toml"
+        config = cluster.directory / name / "shipper.toml"
+        config.parent.mkdir()
+        if max_loss_ms:
+            config.with_name("max-loss.toml").write_text(f"limit_ms = {max_loss_ms}\n")
         safekeepers = "".join(
             f'[[safekeepers]]\nappend = "127.0.0.1:{sk.ports["append"]}"\n' for sk in cluster.safekeepers
         )
@@ -47,9 +53,8 @@ class Shipper:
             f"[tls]\n{cluster.tls('follower', name)}\n"
         )
         self.admin = AdminClient(admin_port, cluster.operator)
-        self.process = Process(
-            name, [str(environment().lakebase), "shipper", f"--config={config}"], config.with_suffix(".log")
-        )
+        command = [str(environment().lakebase), "shipper", f"--config={config}"]
+        self.process = Process(name, command, cluster.directory / f"{name}.log", environment=variables)
         cluster.add_process(self.process)
         self.process.start()
         wait_answering(self.process, self.admin)
@@ -80,15 +85,28 @@ class East:
     directory: Path
     url: str
     shippers: list[Shipper] = field(default_factory=list[Shipper])
+    variables: dict[str, str] = field(default_factory=dict[str, str])
 
     @property
     def writer(self) -> Writer:
         """The newest compute."""
         return self.cluster.writers[-1]
 
-    def start_shipper(self) -> Shipper:
+    @contextmanager
+    def using(self, bucket: WatchedBucket) -> Generator[None]:
+        """Serves a bucket during the block, and makes it the second store of the backups and shippers that start from now on."""
+        with serving(bucket) as bucket.endpoint:
+            self.url, self.variables = bucket.url, bucket.variables
+            try:
+                yield
+            finally:
+                for shipper in self.shippers:
+                    if shipper.process.is_running:
+                        shipper.process.kill()
+
+    def start_shipper(self, max_loss_ms: int = 0) -> Shipper:
         """Starts a shipper, which ends with the test."""
-        self.shippers.append(Shipper(self.cluster, self.url))
+        self.shippers.append(Shipper(self.cluster, self.url, self.variables, max_loss_ms))
         return self.shippers[-1]
 
     def start_stream(self) -> Shipper:
@@ -115,7 +133,7 @@ class East:
         """Backs up the present state, and prunes."""
         self.flush_layers()
         source = [f"--object-storage={self.cluster.object_storage}", f"--cluster={self.cluster.id}"]
-        lakebase("backup", "create", *source, f"--to={self.url}", status=status)
+        lakebase("backup", "create", *source, f"--to={self.url}", status=status, **self.variables)
 
     def reach(self) -> Json:
         """What `backup list` says of the stream."""
@@ -123,7 +141,8 @@ class East:
 
     def look(self, standby: str) -> Json:
         """Like `reach`, with the checks and the probe of the standby with this UUID."""
-        listed = run_engine(["backup", "list", f"--from={self.url}", "--json"], 0, {"LAKEBASE_STANDBY": standby})
+        variables = self.variables | {"LAKEBASE_STANDBY": standby}
+        listed = run_engine(["backup", "list", f"--from={self.url}", "--json"], 0, variables)
         return json.loads(listed.stdout)[0]["stream"]
 
     def restore(self, *options: str, status: int = 0) -> str:
@@ -230,10 +249,10 @@ def test_of_a_revival_and_the_restore_of_a_standby_only_one_succeeds(east: East)
         east.command("seal", f"--by={by}", "--provisional", *options)
         return [f"--cluster={by}", f"--stream-through={max(east.objects())}"]
 
-    # Regression: a look never tried to write. Root may write anywhere, so a file is in the way instead of a permission.
-    (in_the_way := east.directory / "backups" / east.cluster.id / "probes").touch()
-    assert "probes" in str(east.look(first)["obstacle"])
-    in_the_way.unlink()
+    # Regression: a look never tried to write.
+    reader, bucket = East(east.cluster, east.directory, ""), ReadOnlyBucket(east.directory / "backups")
+    with reader.using(bucket):
+        assert "probes" in str(reader.look(first)["obstacle"])
     assert "neither the seal nor its withdrawal" in east.command("revive", "--handover=1", status=1)
     restore = seal(first)
     for _ in range(2):
@@ -255,6 +274,59 @@ def test_of_a_revival_and_the_restore_of_a_standby_only_one_succeeds(east: East)
     # The answer of the first restore may have been lost.
     lakebase("backup", "prune", f"--from={east.url}")
     east.restore(*winner)
+
+
+@pytest.mark.promise("A busy stream costs little more than one write a second")
+def test_a_busy_stream_rarely_lists_and_goes_on_in_a_strict_versioned_bucket(east: East) -> None:
+    """Regressions: each object cost a list. The check of conditional writes never passed with one write a second for a name, and
+    left an object each time. After a backup, lists ran into the deleted objects, and stopped the stream for good.
+    """
+    bucket = StrictBucket()
+    with east.using(bucket):
+        east.back_up()
+        bucket.limits_writes = True
+        shipper = east.start_shipper()
+        shipper.wait_shipped("0/1")
+        assert bucket.refused_writes
+        bucket.counts.clear()
+        with Inserters(east.writer.dsn, threads=1):
+            wait_for("eight more objects", lambda: bucket.counts["PUT"] >= 8)
+        # Usually there is none. A machine that stalls for seconds adds one each time.
+        assert bucket.counts["LIST"] <= 3, bucket.counts
+
+        east.back_up()
+        shipper.process.stop()
+
+        *older, newest = bucket.numbers()
+        assert older[0] > 1
+        assert len(older) >= 7
+        # The engine of preview 4 would have left only the newest.
+        bucket.remove(older)
+        bucket.skips_slowly = True
+        shipper = east.start_shipper(max_loss_ms=5000)
+        wait_for("the first slow list", lambda: shipper.status()["object"])
+        bucket.slow_lists = 0
+        east.execute("truncate acknowledged")
+        with Inserters(east.writer.dsn, threads=1):
+            wait_for("a look for probes", lambda: bucket.has_probe_list)
+            waiting = max(bucket.numbers())
+            wait_for("objects beside that list", lambda: max(bucket.numbers()) >= max(waiting, newest) + 2)
+        assert (bucket.slow_lists, shipper.status()["max_loss_ms"]) == (0, 5000)
+        assert len([key for key in bucket.objects if "/check-" in key]) == 1
+
+
+def test_pruning_reaches_the_oldest_objects_behind_a_week_of_locked_ones(east: East) -> None:
+    """Regression: it listed the newest 500,000, which were all locked, so that nothing was ever removed."""
+    bucket = LockedStream(free=2500, newest=600_000)
+    with east.using(bucket):
+        east.start_stream().process.stop()
+        bucket.grow_old()
+
+        assert "stays for now" in run_engine(["backup", "prune", f"--from={east.url}"], 0, east.variables).stderr
+
+    assert bucket.removed == set(range(1, 2501))
+    assert bucket.refused_deletions < 1000
+    assert bucket.counts["LIST"] < 100
 
 
 @pytest.mark.promise("A store of backups that is away slows no commit")
@@ -323,11 +395,14 @@ def test_a_frozen_shipper_finds_the_seal_although_its_next_number_was_pruned(eas
     """Its attempt to create that number succeeds, which must not count."""
     east.cluster.expect_log("the stream is sealed", "no answer within")
     frozen, west = east.start_stream(), str(uuid.uuid4())
-    frozen.wait_shipped(east.execute(insert(0)))
     frozen.process.freeze()
+    frozen_at = time.monotonic()
     known, other = max(east.objects()), east.start_shipper()
     other.wait_shipped(east.execute(insert(1)))
     other.process.stop()
+    # Pruning keeps the eight newest objects.
+    for handover in range(1, 9):
+        east.command("cancel", f"--handover={handover}")
     reader = (
         east.directory / "backups" / east.cluster.id / "holds" / f"{1:016x}_{uuid.uuid4()}_{int(time.time()) + 600}"
     )
@@ -335,16 +410,21 @@ def test_a_frozen_shipper_finds_the_seal_although_its_next_number_was_pruned(eas
     reader.touch()
     east.back_up()
     east.command("seal", f"--by={west}")
-    assert {known, known + 1} <= set(east.objects()), "a reader of the first backup needs them"
+    assert known + 1 in east.objects(), "a reader of the first backup needs it"
     reader.unlink()
     lakebase("backup", "prune", f"--from={east.url}")
-    (seal,) = east.objects()
-    assert seal > known + 1
+    seal = max(east.objects())
+    assert set(east.objects()) == set(range(seal - 7, seal + 1))
+    # The engine of preview 4 would have left only the seal.
+    for number in range(seal - 7, seal):
+        east.objects()[number].unlink()
     # Regression: if the second backup completed just behind the seal, which had reported the first, the promotion failed.
     assert "backup 2 of lakebase" in east.restore("--number=1", f"--stream-through={seal}")
     east.execute(insert(2))
     east.back_up(status=SEALED)
 
+    # After this long a shipper lists at once, and so makes a single stray object.
+    hold(max(0, frozen_at + 3 - time.monotonic()))
     frozen.process.thaw()
 
     frozen.wait_status(state="sealed", sealed_by=west)
@@ -422,3 +502,27 @@ def test_a_long_stream_becomes_layers_that_are_compacted_and_backed_up_like_othe
 
     with exported_backup(again.url) as server, server.connect() as connection:
         assert value(connection, digest) == expected
+
+
+@pytest.mark.soak
+@pytest.mark.promise("A busy stream costs little more than one write a second")
+@pytest.mark.parametrize(("is_busy", "writes_max"), [(False, (15, 52)), (True, (69, 105))])
+def test_requests_of_a_minute(east: East, *, is_busy: bool, writes_max: tuple[int, int]) -> None:
+    """Prints the figures of `docs/guides/backups.md`, without and with `maxLoss: 10s`. A list has the price of a write."""
+    buckets, minutes = {0: WatchedBucket(), 10_000: WatchedBucket()}, 2
+    with ExitStack() as stack:
+        for max_loss_ms, bucket in buckets.items():
+            stack.enter_context(east.using(bucket))
+            east.back_up()
+            east.start_shipper(max_loss_ms).wait_shipped("0/1")
+        if is_busy:
+            stack.enter_context(Inserters(east.writer.dsn, threads=1))
+        # PostgreSQL writes a record of its own within 15 s after the last commit.
+        hold(5 if is_busy else 20)
+        before = [bucket.counts.copy() for bucket in buckets.values()]
+        hold(60 * minutes)
+        counted = [bucket.counts - earlier for bucket, earlier in zip(buckets.values(), before, strict=True)]
+    for max_loss_ms, counts in zip(buckets, counted, strict=True):
+        print(f"{is_busy=} {max_loss_ms=}:", {kind: count / minutes for kind, count in sorted(counts.items())})
+    for counts, most in zip(counted, writes_max, strict=True):
+        assert 0 < counts["PUT"] + counts["LIST"] <= most * minutes

@@ -38,7 +38,7 @@ pub use crate::{
     error::{BackupError, Damage},
     holds::{Hold, ReadingHold},
     keep::Keep,
-    probes::ECHO_OBJECTS,
+    probes::echo_interval,
     prune::Pruned,
     quiet::Quiet,
     record::{Record, Summary, Time},

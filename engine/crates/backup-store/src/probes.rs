@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
-use backup_stream::{name_of, number_of};
+use backup_stream::{Header, name_of, number_of};
 use pgtypes::ClusterId;
 use remote_storage::{PutNew, StorageError};
 
@@ -15,10 +15,8 @@ use crate::{
     error::{BackupError, ask},
 };
 
-/// A shipper looks for probes after each object whose number is a multiple of this.
-pub const ECHO_OBJECTS: u64 = 4;
-/// A probe counts as unanswered once the stream has grown by this many objects: the shipper may miss two turns.
-const UNANSWERED_OBJECTS: u64 = 3 * ECHO_OBJECTS;
+/// A probe counts as unanswered after this many times [`echo_interval`]: the shipper may miss two turns.
+const UNANSWERED_TURNS: u64 = 3;
 /// Only this many of the newest probes and echoes are read, and pruning removes the others.
 pub(crate) const PROBES_KEPT: usize = 64;
 
@@ -50,12 +48,11 @@ impl Backups {
     }
 
     /// Whether the shipper echoes the probes of `standby`, by the newest one for which it has had time; `None` if there is none.
-    /// `object`: the number of the stream's newest object.
     ///
     /// # Errors
     /// The store fails.
-    pub fn is_echoed(&self, standby: ClusterId, object: u64) -> Result<Option<bool>, BackupError> {
-        Ok(verdict(&self.newest_probes()?, standby, object))
+    pub fn is_echoed(&self, standby: ClusterId, newest: &Header) -> Result<Option<bool>, BackupError> {
+        Ok(verdict(&self.newest_probes()?, standby, newest))
     }
 
     /// Writes the echoes that are missing. Only a shipper may call this.
@@ -64,7 +61,7 @@ impl Backups {
     /// The store fails.
     pub fn echo_probes(&self) -> Result<(), BackupError> {
         let (probes, mut standbys) = (self.newest_probes()?, BTreeSet::new());
-        // The newest probe of each standby is enough, and the next object of the stream waits meanwhile.
+        // The newest probe of each standby is enough.
         let newest = probes.iter().rev().filter(|probe| standbys.insert(probe.standby));
         newest
             .filter(|probe| !probe.is_echo)
@@ -78,8 +75,15 @@ impl Backups {
     }
 }
 
-fn verdict(probes: &BTreeSet<Probe>, standby: ClusterId, object: u64) -> Option<bool> {
-    let is_decided = |probe: &&Probe| probe.is_echo || object.saturating_sub(probe.object) >= UNANSWERED_OBJECTS;
+/// A shipper looks for probes once in so many objects. Each look costs as much as an object, so it is frequent only where a promotion
+/// waits for an echo to state the bound of `maxLoss`.
+pub fn echo_interval(newest: &Header) -> u64 {
+    if newest.max_loss_ms == 0 { 20 } else { 4 }
+}
+
+fn verdict(probes: &BTreeSet<Probe>, standby: ClusterId, newest: &Header) -> Option<bool> {
+    let objects = UNANSWERED_TURNS * echo_interval(newest);
+    let is_decided = |probe: &&Probe| probe.is_echo || newest.number.saturating_sub(probe.object) >= objects;
     probes.iter().rev().filter(|probe| probe.standby == standby).find(is_decided).map(|probe| probe.is_echo)
 }
 
@@ -113,7 +117,9 @@ mod tests {
         let (own, other) = (ClusterId([1; 16]), ClusterId([2; 16]));
         let probes = [(10, own, false), (10, own, true), (70, own, false), (75, other, false), (75, other, true)];
         let probes = probes.map(|(object, standby, is_echo)| Probe { object, standby, is_echo }).into();
-        assert_eq!([Some(true), Some(false)], [81, 82].map(|object| verdict(&probes, own, object)));
-        assert_eq!(None, verdict(&probes, ClusterId([3; 16]), 100));
+        let newest = |number, max_loss_ms| Header { number, max_loss_ms, ..Header::before_first(own) };
+        assert_eq!([Some(true), Some(false)], [81, 82].map(|number| verdict(&probes, own, &newest(number, 5000))));
+        assert_eq!([Some(true), Some(false)], [129, 130].map(|number| verdict(&probes, own, &newest(number, 0))));
+        assert_eq!(None, verdict(&probes, ClusterId([3; 16]), &newest(200, 0)));
     }
 }

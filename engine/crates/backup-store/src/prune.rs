@@ -3,9 +3,9 @@
 //! Once backup n exists, a copy with a number up to n that it does not name is never named by a later one (`create.rs`). So a
 //! removal may be late by any time, and needs no lock. Copies with a higher number belong to a backup under way, and stay.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, ops::Range, path::Path};
 
-use backup_stream::{Header, is_removable};
+use backup_stream::end_of_removable;
 use remote_storage::{CopyName, Obstacle};
 
 use crate::{
@@ -14,12 +14,18 @@ use crate::{
     holds::Hold,
     probes::{PROBES_KEPT, Probe},
     record::{Record, Time},
-    replay::{First, LISTED},
+    replay::First,
 };
 
 /// After so many records that cannot be deleted, all later backups count as kept: locks end in the order of age, and a month of
 /// them may cover tens of thousands of records.
 const REFUSED_RECORDS_MAX: usize = 16;
+
+/// So many of the stream's newest objects stay. In a versioned bucket, a list that wants more keys than there are objects goes
+/// through all deleted ones. The shipper asks for one key, that of preview 4 for four, and a store may look one further.
+const STREAM_KEPT: u64 = 8;
+/// Objects of the stream that are listed at once: a few more than make a backup due.
+const STREAM_LISTED: usize = 5000;
 
 /// The result of a removal.
 #[derive(Debug, Default)]
@@ -113,11 +119,13 @@ impl Backups {
     /// Removes the objects of the stream before the newest backup, and before those that readers hold. An older backup is restored
     /// without the stream, and a restored lakebase has the stream's WAL in layers of its own.
     fn prune_stream(&self, newest: &Record, holds: &[Hold], pruned: &mut Pruned) -> Result<(), BackupError> {
-        let objects = self.stream_objects(LISTED[LISTED.len() - 1])?;
-        let Some(last_number) = objects.keys().next_back().copied() else { return Ok(()) };
+        let last_number = self.stream().newest()?.number;
+        if last_number == 0 {
+            return Ok(());
+        }
         let first_needed = |record: &Record| -> Result<Option<u64>, BackupError> {
             let Some(last) = self.reach(record, None)?.and_then(|reach| reach.last) else { return Ok(None) };
-            Ok(match self.first_object(&objects, &last, record.summary().lsn)? {
+            Ok(match self.objects_from(&last, record.summary().lsn)?.1 {
                 First::Found(number) => Some(number),
                 First::Lost(_) => None,
             })
@@ -128,17 +136,34 @@ impl Backups {
             let held = self.read(hold.backup)?.as_ref().map(first_needed).transpose()?;
             first = held.flatten().map_or(first, |held| held.min(first));
         }
-        // A standby that has confirmed its seal may have to repeat its restore, which names the provisional seal.
-        if let Some(seal) = self.sound_header(last_number - 1)?.filter(Header::is_provisional_seal) {
-            first = first.min(seal.number);
-        }
-        let removable = || objects.iter().filter(|(number, _)| is_removable(**number, first, last_number));
-        if self.try_delete(removable().map(|(number, _)| self.stream_key(*number)), pruned)? {
-            pruned.bytes += removable().map(|(_, bytes)| bytes).sum::<u64>();
-        }
+        // Among the newest is the provisional seal, which the repeated restore of a standby names after it has confirmed that seal.
+        let first = first.min((last_number + 1).saturating_sub(STREAM_KEPT));
+        self.remove_objects(1..end_of_removable(first, last_number), pruned)?;
         // All names are below this one.
         let end = self.key(STREAM, 'g');
         ask(&self.storage, |storage| storage.remove_unfinished_before(&end))
+    }
+
+    /// Removes the objects of the stream with these numbers, oldest first; returns whether all are gone. It stops at a refusal,
+    /// since locks end in the order of age.
+    ///
+    /// A list begins with the newest object, and a lock may cover millions. So the older numbers are halved until a list has all
+    /// their objects: the depth is at most 64.
+    fn remove_objects(&self, numbers: Range<u64>, pruned: &mut Pruned) -> Result<bool, BackupError> {
+        if numbers.is_empty() {
+            return Ok(true);
+        }
+        let (mut listed, has_more) = self.objects_below(numbers.end, STREAM_LISTED)?;
+        listed.retain(|number, _| numbers.contains(number));
+        if has_more && let Some(lowest) = listed.keys().next().copied() {
+            let middle = numbers.start.midpoint(lowest);
+            if !self.remove_objects(numbers.start..middle, pruned)? || !self.remove_objects(middle..lowest, pruned)? {
+                return Ok(false);
+            }
+        }
+        let is_gone = self.try_delete(listed.keys().map(|number| self.stream_key(*number)), pruned)?;
+        pruned.bytes += if is_gone { listed.values().sum() } else { 0 };
+        Ok(is_gone)
     }
 
     /// Returns whether all objects are gone. A refusal is noted in `pruned`.

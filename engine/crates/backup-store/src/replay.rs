@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use backup_stream::{HEADER_BYTES, Header, Kind, number_of};
+use backup_stream::{HEADER_BYTES, Header, Kind, name_of, number_of};
 use futures_util::future::join_all;
 use pgtypes::Lsn;
 use remote_storage::block_on;
@@ -18,10 +18,13 @@ use crate::{
 const RUNS_MAX: u32 = 100;
 /// How many of the newest objects are listed, until the first one of a replay is among them. The last is for six days without a
 /// backup; behind that, objects count as missing.
-pub(crate) const LISTED: [usize; 3] = [1000, 20_000, 500_000];
+const LISTED: [usize; 3] = [1000, 20_000, 500_000];
 /// Objects that are read at once, and their length. A larger object is read alone.
 const READS_AT_ONCE: usize = 64;
 const READ_BYTES_MAX: u64 = 64 << 20;
+
+/// The lengths of objects, by their numbers.
+pub(crate) type Lengths = BTreeMap<u64, u64>;
 
 /// How far the stream continues a backup.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +45,7 @@ pub struct Replay {
     /// The next object to request.
     next: u64,
     last: Header,
-    lengths: BTreeMap<u64, u64>,
+    lengths: Lengths,
     read: VecDeque<(u64, Vec<u8>)>,
 }
 
@@ -104,43 +107,48 @@ impl Backups {
     pub fn replay(&self, reach: &Reach) -> Result<Option<Replay>, BackupError> {
         let position = reach.backup.lsn;
         let Some(last) = reach.last.filter(|last| last.end > position) else { return Ok(None) };
-        let (lengths, next) = self.objects_from(&last, position)?;
+        let (lengths, First::Found(next) | First::Lost(next)) = self.objects_from(&last, position)?;
         Ok(Some(Replay { backups: self.clone(), position, next, last, lengths, read: VecDeque::new() }))
     }
 
-    /// The numbers and lengths of the objects that a replay from `position` to `last` reads, among others, and the first number.
-    pub(crate) fn objects_from(&self, last: &Header, position: Lsn) -> Result<(BTreeMap<u64, u64>, u64), BackupError> {
-        let (mut lengths, mut first) = (BTreeMap::new(), First::Lost(last.number));
-        for count in LISTED {
-            lengths = self.stream_objects(count)?;
+    /// The numbers and lengths of the objects that a replay from `position` to `last` reads, among others, and the first one.
+    pub(crate) fn objects_from(&self, last: &Header, position: Lsn) -> Result<(Lengths, First), BackupError> {
+        let (mut lengths, mut first) = (Lengths::new(), First::Found(last.number));
+        for count in LISTED.into_iter().filter(|_| last.begin > position) {
+            let has_more;
+            (lengths, has_more) = self.objects_below(last.number + 1, count)?;
             first = self.first_object(&lengths, last, position)?;
-            if matches!(first, First::Found(_)) || lengths.len() < count / 2 {
+            if matches!(first, First::Found(_)) || !has_more {
                 break;
             }
         }
-        let (First::Found(next) | First::Lost(next)) = first;
-        Ok((lengths, next))
+        Ok((lengths, first))
     }
 
-    /// The numbers and lengths of the newest `count` objects.
-    pub(crate) fn stream_objects(&self, count: usize) -> Result<BTreeMap<u64, u64>, BackupError> {
-        let directory = self.stream_directory();
-        let objects = ask(&self.storage, |storage| storage.list_first(&directory, count))?;
+    /// The newest `count` objects with numbers below `end`, and whether there may be older ones.
+    pub(crate) fn objects_below(&self, end: u64, count: usize) -> Result<(Lengths, bool), BackupError> {
+        let (directory, after) = (self.stream_directory(), name_of(end));
+        let objects = ask(&self.storage, |storage| storage.list_after(&directory, &after, count))?;
         let number = |key: &str| number_of(key.strip_prefix(&directory)?.strip_prefix('/')?);
-        Ok(objects.iter().filter_map(|object| Some((number(&object.key)?, object.bytes))).collect())
+        let lengths = objects.iter().filter_map(|object| Some((number(&object.key)?, object.bytes))).collect();
+        Ok((lengths, objects.len() == count))
     }
 
     /// Searches the run that ends with `last` for the last of the `listed` objects that begins at or before `lsn`.
-    pub(crate) fn first_object(
-        &self,
-        listed: &BTreeMap<u64, u64>,
-        last: &Header,
-        lsn: Lsn,
-    ) -> Result<First, BackupError> {
-        if last.begin <= lsn {
-            return Ok(First::Found(last.number));
+    fn first_object(&self, listed: &Lengths, last: &Header, lsn: Lsn) -> Result<First, BackupError> {
+        let numbers: Vec<u64> = listed.range(last.run_first..last.number).map(|(number, _)| *number).collect();
+        // A row of strays among pruned numbers can begin behind `lsn`, and would mislead the search. So those behind the last
+        // hole come first.
+        let unbroken = numbers.iter().rev().zip((0..last.number).rev()).take_while(|(it, due)| *it == due).count();
+        if unbroken < numbers.len()
+            && let found @ First::Found(_) = self.search(numbers[numbers.len() - unbroken..].to_vec(), last, lsn)?
+        {
+            return Ok(found);
         }
-        let mut numbers: Vec<u64> = listed.range(last.run_first..last.number).map(|(number, _)| *number).collect();
+        self.search(numbers, last, lsn)
+    }
+
+    fn search(&self, mut numbers: Vec<u64>, last: &Header, lsn: Lsn) -> Result<First, BackupError> {
         let (mut low, mut high, mut found) = (0, numbers.len(), None);
         while low < high {
             let middle = low.midpoint(high);
@@ -244,8 +252,11 @@ impl Replay {
                 .backups
                 .bad_object(number, format_args!("it does not continue the log at {}", self.position)));
         }
+        // A stray object may reach further than the stream does.
+        let end = header.end.min(self.last.end);
+        wal.truncate(end.bytes_since(header.begin) as usize);
         wal.drain(..wal.len().min(self.position.bytes_since(header.begin) as usize));
-        self.position = self.position.max(header.end);
+        self.position = self.position.max(end);
         Ok(wal)
     }
 
@@ -277,5 +288,38 @@ impl Iterator for Replay {
 
     fn next(&mut self) -> Option<Self::Item> {
         (self.position < self.last.end).then(|| self.next_wal().inspect_err(|_| self.position = self.last.end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pgtypes::ClusterId;
+    use remote_storage::RemoteStorage;
+
+    use super::*;
+
+    /// A shipper that goes on without a list can leave a row of strays, with other ends than the objects that were pruned.
+    #[test]
+    fn row_of_strays_neither_hides_the_stream_nor_makes_it_longer() {
+        let apart = [(1, 0, 30), (2, 30, 31), (3, 31, 32), (4, 32, 33), (7, 10, 20), (8, 20, 25)];
+        let adjacent = [(4, 0, 30), (5, 30, 31), (6, 31, 32), (7, 10, 20), (8, 20, 25)];
+        for objects in [&apart[..], &adjacent] {
+            let directory = std::env::temp_dir().join(format!("lakebase-strays-{}", uuid::Uuid::new_v4()));
+            let storage = RemoteStorage::open(&format!("file://{}", directory.display())).unwrap();
+            let (backups, position) = (Backups::new(storage, ClusterId([1; 16])), Lsn(12));
+            let mut last = Header::before_first(backups.cluster);
+            for &(number, begin, end) in objects {
+                last = Header { number, begin: Lsn(begin), end: Lsn(end), ..last };
+                let wal: Vec<u8> = (begin..end).map(|lsn| lsn as u8).collect();
+                block_on(backups.storage.put_new(&backups.stream_key(number), last.encode(&wal))).unwrap();
+            }
+
+            let (lengths, First::Found(next) | First::Lost(next)) = backups.objects_from(&last, position).unwrap();
+
+            assert!((next..last.number).all(|number| lengths.contains_key(&number)), "a takeover would be refused");
+            let replay = Replay { backups, position, next, last, lengths, read: VecDeque::new() };
+            assert_eq!(Vec::from_iter(12..25), replay.flat_map(Result::unwrap).collect::<Vec<u8>>());
+            std::fs::remove_dir_all(directory).unwrap();
+        }
     }
 }

@@ -95,7 +95,18 @@ impl Stream {
     /// # Errors
     /// The header of that object is damaged; or the store fails, as in all methods here.
     pub fn newest(&mut self) -> Result<Header, BackupError> {
-        self.settle(&[])
+        for _ in 0..ATTEMPTS_MAX {
+            match self.cursor.newest() {
+                Ok(newest) => return Ok(newest),
+                Err(request) => self.send(request, &[])?,
+            }
+        }
+        Err(too_fast())
+    }
+
+    /// See [`Cursor::created`].
+    pub fn created(&self) -> Option<Header> {
+        self.cursor.created()
     }
 
     /// Looks for the newest object now.
@@ -119,13 +130,13 @@ impl Stream {
         }
     }
 
-    /// Tries to create `next`, which must follow [`Stream::newest`]. Returns the newest object afterwards, which may be another's.
+    /// Tries to create `next`, which must follow [`Stream::newest`]. It may also follow [`Stream::created`], which then tells the outcome.
     ///
     /// # Errors
-    /// As [`Stream::newest`]. The object may be created nevertheless, also later.
-    pub fn append(&mut self, next: Header, wal: &[u8]) -> Result<Header, BackupError> {
+    /// The store fails. The object may be created nevertheless, also later.
+    pub fn append(&mut self, next: Header, wal: &[u8]) -> Result<(), BackupError> {
         self.cursor.append(next);
-        self.settle(wal)
+        self.send(Request::Create(next), wal)
     }
 
     /// Carries out a change of who may write; returns the newest object then. An end waits for the shipper for `patience`.
@@ -141,7 +152,8 @@ impl Stream {
                 Decision::Done => return Ok(newest),
                 Decision::Append(next) => {
                     attempts += 1;
-                    self.append(next, &[])?
+                    self.append(next, &[])?;
+                    self.newest()?
                 }
                 Decision::Refused(Refusal::Behind) if began.elapsed() < patience => {
                     thread::sleep(PAUSE);
@@ -159,20 +171,13 @@ impl Stream {
     /// It is such a store.
     pub fn require_conditions(&self) -> Result<(), BackupError> {
         let directory = self.backups.cluster.to_string();
-        ask(&self.backups.storage, |storage| storage.require_conditions(&directory))
+        ask(&self.backups.storage, |storage| storage.require_conditions_repeatedly(&directory))
     }
 
-    fn settle(&mut self, wal: &[u8]) -> Result<Header, BackupError> {
-        for _ in 0..ATTEMPTS_MAX {
-            let request = match self.cursor.newest() {
-                Ok(newest) => return Ok(newest),
-                Err(request) => request,
-            };
-            let answer = self.answer(request, wal);
-            self.cursor.handle_answer(*answer.as_ref().unwrap_or(&Answer::Failed));
-            answer?;
-        }
-        Err(too_fast())
+    fn send(&mut self, request: Request, wal: &[u8]) -> Result<(), BackupError> {
+        let answer = self.answer(request, wal);
+        self.cursor.handle_answer(*answer.as_ref().unwrap_or(&Answer::Failed));
+        answer.map(drop)
     }
 
     fn answer(&self, request: Request, wal: &[u8]) -> Result<Answer, BackupError> {

@@ -9,7 +9,7 @@ use crate::{
     backups::{Backups, COPIES},
     error::BackupError,
     record::Record,
-    replay::Reach,
+    replay::{First, Reach},
 };
 
 /// How often a new backup may overtake the check. Then the last result counts.
@@ -40,7 +40,7 @@ impl Backups {
     /// The store fails.
     pub fn before_missing(&self, reach: Reach) -> Result<Reach, BackupError> {
         let Some(last) = reach.last.filter(|last| last.end > reach.backup.lsn) else { return Ok(reach) };
-        let (listed, first) = self.objects_from(&last, reach.backup.lsn)?;
+        let (listed, First::Found(first) | First::Lost(first)) = self.objects_from(&last, reach.backup.lsn)?;
         let Some(missing) = (first..last.number).find(|number| !listed.contains_key(number)) else { return Ok(reach) };
         let before = if missing > first { Some(self.stream_header(missing - 1)?) } else { None };
         // Objects without WAL at the end of the stream are not read.

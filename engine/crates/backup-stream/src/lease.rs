@@ -49,7 +49,7 @@ pub struct Lease {
 }
 
 impl Lender {
-    /// Takes each object that [`crate::Cursor::newest`] returns.
+    /// Takes each object that [`crate::Cursor::newest`] returns, and no other: a lease must not rest on a stray.
     pub fn handle_newest(&mut self, newest: &Header, now: Instant) {
         if core::mem::replace(&mut self.seen, newest.number) == newest.number {
             return;
@@ -67,6 +67,12 @@ impl Lender {
     /// `promise_ms` is a limit that all primaries obey, or 0. The WAL up to the object's end has every commit that was acknowledged
     /// before `complete`.
     pub fn prepare(&mut self, next: Header, promise_ms: u32, complete: Option<Instant>, now: Instant) -> Header {
+        // Planted bug: an object that is followed without a list proves a lease.
+        if Bug::LendUnlisted.is_planted()
+            && let Some((_, cover)) = self.prepared.filter(|(own, _)| own.number + 1 == next.number)
+        {
+            self.cover = cover;
+        }
         self.lent.retain(|_, ended| complete.is_none_or(|complete| complete < *ended));
         // Planted bug: a lower limit is promised while longer leases run.
         let longest = self.lent.keys().next_back().copied().filter(|_| !Bug::LowerAtOnce.is_planted());
@@ -101,7 +107,7 @@ impl Lender {
         left
     }
 
-    /// Whether an object without WAL is due, which would prove `complete`. Three quarters of a lease then remain for trouble.
+    /// Whether an object and its list are due, which would prove `complete`. Three quarters of a lease then remain for trouble.
     pub fn is_due(&self, promise_ms: u32, complete: Option<Instant>, now: Instant) -> bool {
         let asked = self.asked.filter(|(limit_ms, at)| now.since(*at) < milliseconds(*limit_ms));
         let limits = [promise_ms, asked.map_or(0, |(limit_ms, _)| limit_ms)];

@@ -1,7 +1,7 @@
 //! The stream: committed WAL in the backups' store, as objects with consecutive numbers, each of which is created once.
 //!
 //! A [`Cursor`] finds the newest object and creates the next one. [`Header::with_wal`] and [`Intent`] say what that may be, and
-//! [`is_removable`] which objects may go. It promises that no number is skipped, that nothing follows a final seal, and that of
+//! [`end_of_removable`] which objects may go. It promises that no number is skipped, that nothing follows a final seal, and that of
 //! a takeover and the source's return to writing only one succeeds. A [`Lender`] bounds what a seal loses. Pure: it may not touch
 //! object storage or clocks, and does not look into WAL.
 //!
@@ -21,4 +21,4 @@ pub use cursor::{Answer, Cursor, Request};
 pub use lease::{LIMITS_MS, Lease, Lender};
 pub use object::{HEADER_BYTES, Header, Kind, ObjectError, WAL_BYTES_MAX, name_of, number_of};
 pub use planted::Bug;
-pub use rules::{Decision, Intent, Refusal, Shipment, is_removable};
+pub use rules::{Decision, Intent, Refusal, Shipment, end_of_removable};

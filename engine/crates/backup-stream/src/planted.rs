@@ -24,6 +24,8 @@ pub enum Bug {
     ReviveAfterStart,
     ConfirmUnwritten,
     ReviveKeepsNumber,
+    FollowFailed,
+    LendUnlisted,
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -53,6 +55,8 @@ impl Bug {
             "revive-after-start" => Bug::ReviveAfterStart,
             "confirm-unwritten" => Bug::ConfirmUnwritten,
             "revive-keeps-number" => Bug::ReviveKeepsNumber,
+            "follow-failed" => Bug::FollowFailed,
+            "lend-unlisted" => Bug::LendUnlisted,
             _ => return None,
         };
         PLANTED.store(bug as u8, core::sync::atomic::Ordering::Relaxed);

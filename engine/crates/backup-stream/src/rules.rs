@@ -202,11 +202,11 @@ fn confirm(by: ClusterId, seal: u64, newest: &Header, now_ms: u64) -> Decision {
     }
 }
 
-/// Whether pruning may remove object `number`, if a list has shown `newest`, and backups need the objects from `first_needed` on.
+/// Pruning may remove the objects below this number, if a list has shown `newest`, and those from `first_needed` on are needed.
 /// The newest object stays, and so does a final seal: the [`crate::Cursor`] relies on that.
-pub fn is_removable(number: u64, first_needed: u64, newest: u64) -> bool {
+pub fn end_of_removable(first_needed: u64, newest: u64) -> u64 {
     // Planted bug: the newest object goes, too.
-    number < first_needed && (number < newest || Bug::PruneNewest.is_planted())
+    first_needed.min(newest + u64::from(Bug::PruneNewest.is_planted()))
 }
 
 #[cfg(test)]

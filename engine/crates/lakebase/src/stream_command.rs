@@ -136,7 +136,7 @@ pub(crate) fn look(backups: &Backups, listed: Reach, standby: ClusterId) -> serd
     let checked = backups.check_takeover();
     let reach = checked.as_ref().map_or(listed, |reach| *reach);
     let (mut json, object) = (reach.json(), reach.newest.number);
-    let is_echoed = backups.is_echoed(standby, object);
+    let is_echoed = backups.is_echoed(standby, &reach.newest);
     let probed = backups.write_probe(standby, object).map_err(|error| format!("a seal could not be written: {error}"));
     json["of"] = json!(backups.cluster().to_string());
     json["is_echoed"] = json!(is_echoed.as_ref().ok());

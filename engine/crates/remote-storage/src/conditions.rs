@@ -9,7 +9,8 @@ use crate::{
     error::{AttemptError, StorageError},
     local::Mode,
     metrics::Operation,
-    storage::{Context, RemoteStorage},
+    retry::{RetryPolicies, RetryPolicy},
+    storage::{Context, PutNew, RemoteStorage},
 };
 
 impl RemoteStorage {
@@ -21,7 +22,7 @@ impl RemoteStorage {
     pub async fn honours_conditions(&self, directory: &str) -> Result<bool, StorageError> {
         // Without a random number, two checks at the same moment could disturb each other, which is unlikely enough.
         let key = format!("{directory}/check-{:016x}", getrandom::u64().unwrap_or_default());
-        self.run(|context| async move { context.honours_conditions(key).await }).await
+        self.run(|context| async move { context.check_and_delete(key).await }).await
     }
 
     /// Refuses a store for a new lakebase unless [`RemoteStorage::honours_conditions`].
@@ -29,28 +30,48 @@ impl RemoteStorage {
     /// # Errors
     /// [`StorageError::IgnoresConditions`], or see [`StorageError`].
     pub async fn require_conditions(&self, directory: &str) -> Result<(), StorageError> {
-        let is_safe = self.honours_conditions(directory).await?;
-        if is_safe { Ok(()) } else { Err(StorageError::IgnoresConditions { url: self.url().to_owned() }) }
+        self.require(self.honours_conditions(directory).await?)
+    }
+
+    /// Like [`RemoteStorage::require_conditions`] for a check that is repeated, by keys that may be unable to delete. Its object
+    /// `directory/check-conditions` stays, so there is never a second one, and each later check needs a single write.
+    ///
+    /// # Errors
+    /// As [`RemoteStorage::require_conditions`].
+    pub async fn require_conditions_repeatedly(&self, directory: &str) -> Result<(), StorageError> {
+        let key = format!("{directory}/check-conditions");
+        self.require(self.run(|context| async move { context.honours_conditions(&key).await }).await?)
+    }
+
+    fn require(&self, is_honoured: bool) -> Result<(), StorageError> {
+        if is_honoured { Ok(()) } else { Err(StorageError::IgnoresConditions { url: self.url().to_owned() }) }
     }
 }
 
 impl Context {
-    async fn honours_conditions(&self, key: String) -> Result<bool, StorageError> {
-        if self.backend.is_local() {
+    async fn check_and_delete(&self, key: String) -> Result<bool, StorageError> {
+        let is_honoured = self.honours_conditions(&key).await?;
+        // The keys for a bucket of backups often may not delete. The object has one byte, and is never read.
+        if !self.backend.is_local()
+            && let Err(error) = self.delete(&[key]).await
+        {
+            tracing::debug!(%error, "object store: the object of the check stays");
+        }
+        Ok(is_honoured)
+    }
+
+    async fn honours_conditions(&self, key: &str) -> Result<bool, StorageError> {
+        // Google Cloud Storage and R2 take one write a second for a name, so a caller's short budget would not do.
+        let budget = self.policies.write.budget.max(RetryPolicies::default().write.budget);
+        let (bytes, policy) = (Bytes::from_static(b"\n"), RetryPolicy { budget, ..self.policies.write });
+        if self.backend.is_local() || self.create(key, bytes.clone(), policy).await? != PutNew::Created {
             return Ok(true);
         }
-        let (bytes, policy) = (Bytes::from_static(b"\n"), self.policies.write);
-        self.create(&key, bytes.clone(), policy).await?;
-        let again = async |_| match self.backend.put(&key, bytes.clone(), Mode::Create).await {
+        let again = async |_| match self.backend.put(key, bytes.clone(), Mode::Create).await {
             Ok(()) => Ok(false),
             Err(AttemptError::AlreadyThere(_)) => Ok(true),
             Err(error) => Err(error),
         };
-        let is_honoured = self.try_for(Operation::PutNew, &key, policy, again).await?;
-        // The keys for a bucket of backups often may not delete. The object has one byte, and is never read.
-        if let Err(error) = self.delete(&[key]).await {
-            tracing::debug!(%error, "object store: the object of the check stays");
-        }
-        Ok(is_honoured)
+        self.try_for(Operation::PutNew, key, policy, again).await
     }
 }

@@ -264,7 +264,16 @@ impl RemoteStorage {
     /// See [`StorageError`].
     pub async fn list_first(&self, directory: &str, count: usize) -> Result<Vec<ObjectInfo>, StorageError> {
         let directory = directory.to_owned();
-        self.run(move |context| async move { context.list(&directory, count).await }).await
+        self.run(move |context| async move { context.list(&directory, None, count).await }).await
+    }
+
+    /// Like [`RemoteStorage::list_first`] for the objects that come after `directory/name`, which need not exist.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn list_after(&self, directory: &str, name: &str, count: usize) -> Result<Vec<ObjectInfo>, StorageError> {
+        let (directory, name) = (directory.to_owned(), name.to_owned());
+        self.run(move |context| async move { context.list(&directory, Some(&name), count).await }).await
     }
 
     /// The lowest name in `directory` that is `wanted`. Cheap enough to be called each second, however many objects there are.

@@ -4,8 +4,8 @@
 //! while the store is away. It may not make safekeepers keep WAL, and commits wait for it only with `maxLoss`. The rules of
 //! numbering and of that lease are in the crate `backup-stream`.
 //!
-//! One core talks to the safekeepers (`safekeepers.rs`), and a thread to the store (`ship.rs`). They share a `State`, which decides
-//! what is shipped. Design: `docs/internals/backups.md`. Read next: `state.rs`.
+//! One core talks to the safekeepers (`safekeepers.rs`), and two threads to the store (`ship.rs`, `watch.rs`). They share a `State`,
+//! which decides what is shipped. Design: `docs/internals/backups.md`. Read next: `state.rs`.
 
 mod config;
 mod metrics;
@@ -17,6 +17,7 @@ mod start;
 mod state;
 mod status;
 mod survey;
+mod watch;
 
 pub use config::Config;
 pub use start::run;

@@ -1,4 +1,4 @@
-//! What the core, the thread that ships, and the admin port share.
+//! What the core, the threads that ship and watch, and the admin port share.
 
 use std::{
     collections::BTreeMap,

@@ -1,47 +1,34 @@
-//! The thread that talks to the backups' store: it adds an object to the stream each second, and watches the backups. It blocks.
+//! The thread that adds an object to the stream each second. It blocks.
 
 use std::{
-    thread,
+    sync::Arc,
+    thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
-use backup_store::{BackupError, Backups, ECHO_OBJECTS, Stream, Time};
+use backup_store::{BackupError, Backups, Stream, Time};
 use backup_stream::{Header, Kind};
 
 use crate::{
     process::{Part, Process},
     promise,
-    state::{BackupEnd, OBJECTS_MAX},
     status::Phase,
+    watch::start_watching,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often to list the backups, and how often to look while one is due or the list has failed.
-const BACKUPS_INTERVAL: Duration = Duration::from_secs(60);
-const DUE_INTERVAL: Duration = Duration::from_secs(2);
 
 struct Shipper<'a> {
-    process: &'a Process,
-    backups: Backups,
+    process: &'a Arc<Process>,
     stream: Stream,
     has_conditions: bool,
-    /// When a new backup was last looked for.
-    backups_asked: Option<Instant>,
-    /// When the backups were last listed; `None` if that failed.
-    backups_listed: Option<Instant>,
+    watching: Option<JoinHandle<()>>,
 }
 
 /// Ships until the stream is sealed. After a failure it tries again a second later, without end.
-pub fn ship(process: &Process) {
-    let backups = Backups::new(process.storage.clone(), process.config.cluster);
-    let mut shipper = Shipper {
-        process,
-        stream: backups.stream(),
-        backups,
-        has_conditions: false,
-        backups_asked: None,
-        backups_listed: None,
-    };
+pub fn ship(process: &Arc<Process>) {
+    let stream = Backups::new(process.storage.clone(), process.config.cluster).stream();
+    let mut shipper = Shipper { process, stream, has_conditions: false, watching: None };
     let mut has_failed = false;
     loop {
         let began = Instant::now();
@@ -51,6 +38,7 @@ pub fn ship(process: &Process) {
         if let Some(Header { kind: Kind::Seal { by, .. }, .. }) = process.state().newest() {
             return tracing::warn!(%by, "the stream is sealed: another lakebase has taken over, and nothing is shipped any more");
         }
+        assert!(!shipper.watching.as_ref().is_some_and(JoinHandle::is_finished), "only a seal ends the watch");
         if is_behind != Some(true) {
             thread::sleep(INTERVAL.saturating_sub(began.elapsed()));
         }
@@ -60,10 +48,12 @@ pub fn ship(process: &Process) {
 impl Shipper<'_> {
     /// Adds an object if one is due, or else looks for another process's. Returns whether the next one is due at once.
     fn round(&mut self, has_failed: bool) -> Result<bool, BackupError> {
-        // A shipper that may no longer write has to see a seal, too.
-        let newest = if has_failed { self.stream.look() } else { self.stream.newest() }?;
-        self.read_backups(&newest);
-        self.learn(newest);
+        if self.stream.created().is_none() {
+            // A shipper that may no longer write has to see a seal, too.
+            let newest = if has_failed { self.stream.look() } else { self.stream.newest() }?;
+            self.watching.get_or_insert_with(|| start_watching(self.process.clone(), &newest));
+            self.learn(newest);
+        }
         // A file that cannot be read promises nothing.
         let promise_ms = self.process.note(Part::Promise, promise::read(&self.process.config.file));
         self.process.state().promise_ms = promise_ms.unwrap_or(0);
@@ -79,7 +69,10 @@ impl Shipper<'_> {
             self.stream.require_conditions()?;
             self.has_conditions = true;
         }
-        let newest = self.stream.append(next, &wal)?;
+        self.stream.append(next, &wal)?;
+        let is_unlisted = self.stream.created().is_some()
+            && self.process.state().skips_list(next, driver::now(), Time::now().unix_ms());
+        let newest = if is_unlisted { next } else { self.stream.newest().inspect(|newest| self.learn(*newest))? };
         if newest == next {
             self.process.metrics.objects.inc();
             self.process.metrics.wal_bytes.inc_by(wal.len() as u64);
@@ -87,55 +80,10 @@ impl Shipper<'_> {
                 tracing::info!(object = next.number, lsn = %next.begin, "the stream begins anew");
             }
         }
-        self.learn(newest);
-        // The stream does not depend on echoes, and a standby reports that it gets none.
-        if newest.number.is_multiple_of(ECHO_OBJECTS)
-            && let Err(error) = self.backups.echo_probes()
-        {
-            tracing::info!(%error, "the probes of standbys were not echoed");
-        }
         Ok(self.process.state().is_behind())
     }
 
     fn learn(&self, newest: Header) {
         self.process.state().handle_newest(newest, driver::now());
-    }
-
-    /// Updates what decides whether a backup is due, from time to time. Shipping goes on without it.
-    fn read_backups(&mut self, newest: &Header) {
-        let (known, is_due) = {
-            let state = self.process.state();
-            (state.backup, state.backup_due(self.process.config.backup_after_bytes).is_some())
-        };
-        let is_within = |at: Option<Instant>, interval| at.is_some_and(|at| at.elapsed() < interval);
-        let is_listed = is_within(self.backups_listed, BACKUPS_INTERVAL);
-        if (is_listed && !is_due) || is_within(self.backups_asked, DUE_INTERVAL) {
-            return;
-        }
-        // A list of thousands of records takes several requests, so between lists only the next number is asked for.
-        let is_last =
-            |known: BackupEnd| matches!(self.backups.record(Some(known.number + 1)), Err(BackupError::NoBackup(_)));
-        if !(is_listed && known.is_some_and(is_last)) {
-            let read = self.process.note(Part::Backups, self.list_backups(known, newest));
-            self.backups_listed = read.map(|()| Instant::now());
-        }
-        self.backups_asked = Some(Instant::now());
-    }
-
-    fn list_backups(&self, known: Option<BackupEnd>, newest: &Header) -> Result<(), BackupError> {
-        let backup = match self.backups.newest_number()? {
-            None => None,
-            Some(number) if known.is_some_and(|known| known.number == number) => known,
-            Some(_) => {
-                let record = self.backups.record(None)?;
-                let summary = record.summary();
-                Some(BackupEnd { number: summary.number, log: record.snapshot.manifest.log, lsn: summary.lsn })
-            }
-        };
-        self.process.state().backup = backup;
-        let number = newest.number.checked_sub(OBJECTS_MAX).filter(|number| *number >= newest.run_first);
-        let distant = number.map(|number| self.backups.sound_header(number)).transpose()?.flatten();
-        self.process.state().distant = distant;
-        Ok(())
     }
 }

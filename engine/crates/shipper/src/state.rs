@@ -76,6 +76,21 @@ impl State {
 
     pub fn handle_newest(&mut self, newest: Header, now: Instant) {
         self.lender.handle_newest(&newest, now);
+        self.go_on_behind(newest, now);
+    }
+
+    /// Takes the object that was just created as the newest and returns `true`, unless a list has to confirm it first. A list costs
+    /// as much as an object. The lender does not learn of this object, so its lease stays that of the last list.
+    pub fn skips_list(&mut self, created: Header, now: Instant, now_ms: u64) -> bool {
+        let is_lease_due = self.lender.is_due(self.promise_ms, self.survey.complete(created.end), now);
+        let skips = !is_lease_due && self.newest().is_some_and(|previous| !created.needs_list(&previous, now_ms));
+        if skips {
+            self.go_on_behind(created, now);
+        }
+        skips
+    }
+
+    fn go_on_behind(&mut self, newest: Header, now: Instant) {
         if self.newest() != Some(newest) {
             self.newest = Some((newest, now));
         }
@@ -264,6 +279,43 @@ mod tests {
         survey(&mut state, 9000, 100, 400);
         assert_eq!([None, Some([1, 400, 400])], [9999, 10_000].map(|ms| ship(&mut state, ms)));
         assert_eq!(Some(9000), state.shipped().map(|shipped| shipped.complete_ms));
+    }
+
+    /// Ships 8 bytes at the time `ms`, whose answer comes at `answered_ms`; returns whether a list follows.
+    fn is_listed(state: &mut State, ms: u64, answered_ms: u64) -> bool {
+        let begin = state.wanted().unwrap();
+        survey(state, ms, 100, begin.0 + 8);
+        state.handle_wal(begin, &[0; 8]);
+        let (next, _) = state.next_object(at(ms), ms).unwrap();
+        let is_listed = !state.skips_list(next, at(answered_ms), answered_ms);
+        if is_listed {
+            state.handle_newest(next, at(answered_ms));
+        }
+        is_listed
+    }
+
+    #[test]
+    fn busy_stream_lists_after_each_twentieth_object_after_a_pause_and_for_the_lease() {
+        for (promise_ms, lists_in_a_minute) in [(0, 3), (10_000, 21), (5000, 30)] {
+            let mut state = started(Some((LOG, 200)));
+            state.promise_ms = promise_ms;
+            survey(&mut state, 0, 100, 200);
+            ship(&mut state, 0);
+            let (mut lists, mut listed_ms) = (0, 0);
+            for ms in (1000..=60_000).step_by(1000) {
+                if is_listed(&mut state, ms, ms) {
+                    (lists, listed_ms) = (lists + 1, ms);
+                }
+                if promise_ms != 0 {
+                    let left_ms = state.lender.lend(promise_ms, at(ms)).as_millis() as u64;
+                    assert_eq!(listed_ms + u64::from(promise_ms), ms + left_ms, "a lease rests on a list");
+                    assert!(left_ms > u64::from(promise_ms) * 3 / 4);
+                }
+            }
+            assert_eq!(lists_in_a_minute, lists, "{promise_ms}");
+            assert!(is_listed(&mut state, 63_000, 63_000), "a pause before the request");
+            assert!(is_listed(&mut state, 64_000, 66_000), "a pause within the request");
+        }
     }
 
     #[test]

@@ -4,6 +4,9 @@
 //! Processes crash and freeze, answers are lost, and requests take effect long after their sender has given up. Lists are exact,
 //! and WAL is only positions. The rules are checked against `chain`, which has the first object that each number ever had.
 //! Half of the seeds have `maxLoss`, whose value changes.
+//!
+//! A shipper skips lists at random, however long it was frozen, as if its time of day had stopped. Pruning may leave a single object,
+//! and a shipper may list after each object, as those of preview 4 do.
 
 mod leases;
 
@@ -12,7 +15,9 @@ use std::{
     hash::{Hash, Hasher},
 };
 
-use backup_stream::{Answer, Cursor, Decision, Header, Intent, Kind, Lender, Refusal, Request, Shipment, is_removable};
+use backup_stream::{
+    Answer, Cursor, Decision, Header, Intent, Kind, Lender, Refusal, Request, Shipment, end_of_removable,
+};
 use pgtypes::{BranchId, ClusterId, Lsn};
 
 use self::leases::{Acknowledged, Agent, Clock, LIMITS_MS};
@@ -40,6 +45,8 @@ pub enum Case {
     StrayCreated,
     StraySeal,
     StrayRead,
+    /// A shipper goes on behind its stray object without a list.
+    StrayFollowed,
     PlannedSeal,
     SecondSealRefused,
     CancelWon,
@@ -64,6 +71,8 @@ struct Process {
     frozen_until: u64,
     clock: Clock,
     lender: Lender,
+    /// How often a shipper follows its object without a list, in per cent.
+    unlisted: u64,
     /// The step at which a promotion has seen its seal.
     sealed_at: Option<u64>,
 }
@@ -98,8 +107,10 @@ struct World {
     promotions: [u64; 2],
     /// Only in some seeds, since a source that has seen a seal stops, and so cannot break the rules of `maxLoss`.
     may_revive: bool,
-    /// Without faults, processes are also quick. So a lease is fresh at the seal, which tests the end of a promotion's wait.
+    /// Without faults, processes are also quick, and skip no list. So a lease is fresh at the seal, which tests the end of a promotion's wait.
     has_faults: bool,
+    /// Whether shippers fall far behind a primary with `maxLoss`.
+    is_slow: bool,
     primary: Primary,
     handover: u64,
     /// The safekeepers have the WAL between these positions.
@@ -130,7 +141,7 @@ impl Cases {
     /// The cases that have happened fewer than `count` times.
     pub fn rarer_than(&self, count: u64) -> Vec<Case> {
         use Case::*;
-        let strays = [StrayCreated, StraySeal, StrayRead];
+        let strays = [StrayCreated, StraySeal, StrayRead, StrayFollowed];
         let others = [LostRace, Gap, PlannedSeal, SecondSealRefused, CancelWon, CancelLost, LateEndRefused];
         let all = strays.into_iter().chain(others).chain([CommitHeld, LimitLowered, BoundedLoss]);
         let all = all.chain([Revived, RevivalLost, SealReplaced, ConfirmationLost]);
@@ -141,7 +152,8 @@ impl Cases {
 impl Process {
     fn new(intent: Option<Intent>, random: &mut Random) -> Process {
         let (cursor, clock, lender) = (Cursor::new(CLUSTER), Clock::new(random), Lender::default());
-        Process { intent, cursor, answer: None, frozen_until: 0, clock, lender, sealed_at: None }
+        let unlisted = if intent.is_none() { *random.pick(&[0, 50, 80]) } else { 0 };
+        Process { intent, cursor, answer: None, frozen_until: 0, clock, lender, unlisted, sealed_at: None }
     }
 
     fn waits_behind(&mut self, seal: &Header, step: u64) -> bool {
@@ -154,13 +166,16 @@ impl World {
     fn new(seed: u64, print: bool) -> World {
         let mut random = Random::new(seed);
         let first = random.below(FAULTY_STEPS * 5 / 4);
+        let (may_revive, has_faults) = (random.chance(30), random.chance(80));
         World {
-            promotions: [first, first + random.below(60)],
+            // The second promotion races with the first, or follows a revival.
+            promotions: [first, first + random.below(if may_revive { 300 } else { 60 })],
             processes: vec![Process::new(None, &mut random), Process::new(None, &mut random)],
             max_loss_ms: if random.chance(50) { *random.pick(&LIMITS_MS) } else { 0 },
             agent: Agent::new(&mut random),
-            may_revive: random.chance(30),
-            has_faults: random.chance(90),
+            may_revive,
+            is_slow: has_faults && random.chance(20),
+            has_faults,
             acknowledged: Acknowledged::default(),
             promoted: None,
             random,
@@ -254,8 +269,8 @@ impl World {
                 // A backup may be ahead of the stream.
                 let newest = self.store.keys().next_back().copied().unwrap_or(0);
                 let first_needed = (newest + 2).saturating_sub(self.random.below(4));
-                let removable = self.store.keys().filter(|number| is_removable(**number, first_needed, newest));
-                self.late.extend(removable.map(|number| Late::Delete(*number)));
+                let removable = self.store.range(..end_of_removable(first_needed, newest));
+                self.late.extend(removable.map(|(number, _)| Late::Delete(*number)));
             }
             60..70 if self.may_revive && self.primary != Primary::Revives => self.revive(),
             20..60 if !self.late.is_empty() => {
@@ -327,6 +342,12 @@ impl World {
         if self.step < process.frozen_until {
             return Ok(());
         }
+        if let Some(created) = process.cursor.created().filter(|_| process.answer.is_none())
+            && self.has_faults
+            && self.random.chance(process.unlisted)
+        {
+            return self.follow(index, created);
+        }
         let request = match process.cursor.newest() {
             Ok(newest) => return self.decide(index, newest),
             Err(request) => request,
@@ -354,6 +375,31 @@ impl World {
         Ok(())
     }
 
+    /// Lets a shipper go on behind the object that it has created, without a list.
+    fn follow(&mut self, index: usize, created: Header) -> Result<(), String> {
+        if !self.is_in_chain(&created) {
+            if created.number >= self.chain.len() as u64 {
+                return Err(format!("process {index} may extend the stream behind a stray object: {created:?}"));
+            }
+            self.count(Case::StrayFollowed);
+        }
+        self.ship(index, created);
+        Ok(())
+    }
+
+    fn ship(&mut self, index: usize, last: Header) {
+        let process = &mut self.processes[index];
+        let now = process.clock.at(self.step);
+        let begin = if last.end < self.oldest { self.committed } else { last.end };
+        let commits = self.random.below(if self.max_loss_ms == 0 || self.is_slow { 4 } else { 40 });
+        let end = self.committed.min(begin.advance(8 * commits));
+        let complete = Some(process.clock.at(self.acknowledged.first_behind(end).unwrap_or(self.step)));
+        match last.with_wal(Shipment { branch: BRANCH, begin, end, complete_ms: 0 }, self.step) {
+            Some(next) => process.cursor.append(process.lender.prepare(next, self.max_loss_ms, complete, now)),
+            None => process.cursor.refresh(),
+        }
+    }
+
     fn decide(&mut self, index: usize, newest: Header) -> Result<(), String> {
         if newest.number != 0 && !self.is_in_chain(&newest) {
             return Err(format!("process {index} trusts a stray object: {newest:?}"));
@@ -362,14 +408,7 @@ impl World {
         let now = process.clock.at(self.step);
         let Some(intent) = process.intent else {
             process.lender.handle_newest(&newest, now);
-            let begin = if newest.end < self.oldest { self.committed } else { newest.end };
-            let end =
-                self.committed.min(begin.advance(8 * self.random.below(if self.max_loss_ms == 0 { 4 } else { 40 })));
-            let complete = Some(process.clock.at(self.acknowledged.first_behind(end).unwrap_or(self.step)));
-            match newest.with_wal(Shipment { branch: BRANCH, begin, end, complete_ms: 0 }, self.step) {
-                Some(next) => process.cursor.append(process.lender.prepare(next, self.max_loss_ms, complete, now)),
-                None => process.cursor.refresh(),
-            }
+            self.ship(index, newest);
             return Ok(());
         };
         let decision = intent.decide(&newest, self.step);

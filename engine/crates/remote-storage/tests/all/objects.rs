@@ -495,6 +495,25 @@ fn google_and_azure_open_with_their_settings() {
     again(TEST, &[("AZURE_STORAGE_ACCOUNT_NAME", "account"), ("AZURE_STORAGE_ACCOUNT_KEY", key)]);
 }
 
+/// Azure's emulator ignores where a list is to begin.
+#[test]
+fn list_can_begin_after_a_name() {
+    let (_scratch, urls) = stores();
+    for url in urls {
+        let storage = RemoteStorage::open(&url).unwrap();
+        block_on(async {
+            for key in ["a/1", "a/3", "a/4", "a/5", "b/1"] {
+                storage.put(key, "x").await.unwrap();
+            }
+            for (name, wanted) in [("2", &["a/3", "a/4"][..]), ("3", &["a/4", "a/5"]), ("5", &[])] {
+                let listed = storage.list_after("a", name, 2).await.unwrap();
+                assert_eq!(wanted, listed.iter().map(|object| &object.key).collect::<Vec<_>>(), "{url}");
+            }
+            assert_eq!(Some("3"), storage.first_name("a", |name| name > "2").await.unwrap().as_deref(), "{url}");
+        });
+    }
+}
+
 /// On the closed port no process listens; on the silent one a process listens but never answers.
 #[test]
 fn absent_server_is_unavailable_in_time() {
@@ -504,9 +523,12 @@ fn absent_server_is_unavailable_in_time() {
         policies.read.budget = Duration::from_secs(2);
         policies.read.attempt_timeout = Duration::from_millis(500);
         let storage = RemoteStorage::open_with("s3://bucket", policies).unwrap();
-        let error = block_on(storage.get("x")).unwrap_err();
-        assert!(error.is_temporary(), "{error:?}");
-        println!("{error}");
+        // A list waits longer only for a store that answers other requests.
+        let (read, listed) = block_on(futures_util::future::join(storage.get("x"), storage.list("y")));
+        for error in [read.unwrap_err(), listed.unwrap_err()] {
+            assert!(error.is_temporary(), "{error:?}");
+            println!("{error}");
+        }
         return;
     }
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -528,7 +550,9 @@ fn absent_server_is_unavailable_in_time() {
                 ("SSL_CERT_DIR", "/nonexistent"),
             ],
         );
-        assert!(text.contains("object store did not get x in") && text.contains(cause), "{text}");
+        for call in ["object store did not get x in", "object store did not list y in"] {
+            assert!(text.lines().any(|line| line.contains(call) && line.contains(cause)), "{text}");
+        }
     }
 }
 
