@@ -1,7 +1,9 @@
 """Which lakebases the operator manages, given the watch events that it receives."""
 
 import asyncio
+import gc
 import os
+import weakref
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,7 +14,9 @@ from aiohttp import web
 
 from lakebase_operator.handlers import Fleet, kopf_settings, wait_for_definition
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.reconciler import ClusterReconciler
 from lakebase_operator.platform.kubernetes.settings import read_settings
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, Handler, served
 from lakebase_testing.waiting import PATIENCE_SECONDS
@@ -164,3 +168,21 @@ def test_a_definition_that_is_installed_after_the_operator_is_waited_for(monkeyp
 
     asyncio.run(wait())
     assert statuses == []
+
+
+def test_deleted_lakebases_do_not_wait_for_pythons_rare_full_collection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With many deletions an hour, their reconcilers would fill the operator's memory."""
+    monkeypatch.setattr("lakebase_operator.handlers._UNFREED_MAX", 1)
+
+    async def delete() -> None:
+        async with looked_after(ApiInMemory().answer) as fleet:
+            await fleet.seen(lakebase("short-lived"), False)
+            reconcilers = (it for it in gc.get_objects() if type(it) is ClusterReconciler)
+            [left] = [weakref.ref(it) for it in reconcilers if metadata(it.found)["uid"] == "short-lived"]
+            await fleet.seen(lakebase("short-lived"), True)
+
+            await fleet.free_memory()
+
+            assert left() is None
+
+    asyncio.run(delete())

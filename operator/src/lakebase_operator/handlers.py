@@ -68,6 +68,8 @@ _RETRY_SECONDS = 3.0
 # Reconcilers stop within milliseconds. If one does not, the process ends, and Kubernetes restarts it.
 _CLOSE_SECONDS = 30.0
 _VANISHED_SECONDS = 60.0
+# Ended reconcilers are full of cycles, and Python's own full collection may be hours away. One stops the loop, so it is rare.
+_UNFREED_MAX = 50
 _REMOVAL_SECONDS = 10.0
 _STRAYS_SECONDS = 3.0
 _TURNS_SECONDS = 2.0
@@ -91,6 +93,8 @@ class Fleet(Collector):
         # The tasks of deleted Branches, until they have cleaned up.
         self._ending: set[asyncio.Task[None]] = set()
         self._is_closed = False
+        # The reconcilers that have ended since `free_memory` last had work.
+        self._unfreed = 0
         self._measurements = Measurements()
         self._share = TimeShare(lambda: len(self._reconcilers) + len(self._branches))
         self._share_of_branches = TimeShare(self._share.lakebases, _BRANCHES_OBSERVED_MAX)
@@ -116,6 +120,7 @@ class Fleet(Collector):
             return
         if known is not None and (is_gone or known[0] != uid or known[2].done()):
             del self._reconcilers[key]
+            self._unfreed += 1
             self._wake_branches(*key)
             known[2].cancel()
             await asyncio.wait({known[2]})
@@ -138,6 +143,12 @@ class Fleet(Collector):
         for found in reconcilers:
             if metadata(found)["uid"] not in present:
                 await self.seen(found, True)
+
+    async def free_memory(self) -> None:
+        """Collects the garbage of deleted lakebases and branches, once there is enough of it."""
+        if self._unfreed >= _UNFREED_MAX:
+            self._unfreed = 0
+            gc.collect()
 
     async def count_turns(self) -> None:
         """Lets rollouts begin once the watch has reported every lakebase that exists, and so every turn. Raises: ApiFailed."""
@@ -233,6 +244,7 @@ class Fleet(Collector):
         known = self._branches.get(key)
         if known is not None and known[0].owner != wanted:
             del self._branches[key]
+            self._unfreed += 1
             hosts.add(known[0].owner.host)
             known[1].cancel()
             self._ending.add(known[1])
@@ -417,6 +429,7 @@ async def _lead(
             fleet.objects.run(),
             *([fleet.nodes.run()] if settings.reads_nodes else []),
             _every(_VANISHED_SECONDS, fleet.forget_vanished),
+            _every(_REMOVAL_SECONDS, fleet.free_memory),
             _every(_TURNS_SECONDS, fleet.count_turns),
             _every(_REMOVAL_SECONDS, fleet.remove_objects),
             _every(_STRAYS_SECONDS, fleet.report_stray_databases),
