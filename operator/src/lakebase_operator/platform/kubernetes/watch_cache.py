@@ -31,6 +31,7 @@ KINDS = ("Pod", "PersistentVolumeClaim", "Service", "EndpointSlice", "Safekeeper
 BUDGET = "PodDisruptionBudget"
 """Those of users are cached, too, under the owner "". Each has its `selector` and its `limits` beside its metadata."""
 _BUDGET_LIMITS = ("minAvailable", "maxUnavailable")
+_OWNER_LABELS = (naming.LABEL_MANAGER, naming.LABEL_CLUSTER, naming.LABEL_BRANCH, naming.LABEL_BRANCH_OF)
 _IDENTITY = ("name", "namespace", "uid", "resourceVersion", "ownerReferences")
 """All the metadata that is kept of a user's budget. A cluster may have thousands, and few of them select a compute."""
 METADATA_KINDS = ("ConfigMap", "Secret", BUDGET, "NetworkPolicy")
@@ -170,11 +171,7 @@ class Objects:
             kept["selector"] = spec.get("selector")
             kept["limits"] = {name: spec[name] for name in _BUDGET_LIMITS if name in spec}
         if is_budget_of_user(found):
-            meta = metadata(found)
-            kept["metadata"] = {name: meta[name] for name in _IDENTITY if name in meta}
-            if owner_key(labels(found)):
-                # One of the operator's may have lost only the label of its manager.
-                metadata(kept)["labels"] = labels(found)
+            kept["metadata"] = _identity(found)
         self._forget(key)
         stored = {"kind": key[0], **kept} if key[0] in METADATA_KINDS else {**found, **kept}
         stored = self._cache[key] = cast("Object", _with_shared_keys(stored))
@@ -272,6 +269,13 @@ class Objects:
                         self._store({**found, "kind": kind})
             # The API server ends every stream after some minutes.
             await asyncio.sleep(_REWATCH_SECONDS)
+
+
+def _identity(found: Object) -> Object:
+    """Returns only that metadata of an object which says what it is, and whose."""
+    meta, noted = metadata(found), labels(found)
+    owners = {name: noted[name] for name in _OWNER_LABELS if name in noted}
+    return {name: meta[name] for name in _IDENTITY if name in meta} | ({"labels": owners} if owners else {})
 
 
 def _with_shared_keys(value: object) -> object:
