@@ -157,3 +157,23 @@ def test_next_pod_needs_other_room_if_it_asks_for_more(
     made(store, compute=ALONE)
 
     assert seen(store, **{"compute": ALONE, **changes}).needs_other_room is needs_room
+
+
+@pytest.mark.parametrize(
+    "resources", [{"requests": {"cpu": "100m"}}, {"requests": {"ephemeral-storage": "2Gi"}}], ids=["cpu", "disk"]
+)
+def test_overlay_that_requests_less_needs_no_other_room(store: ApiInMemory, resources: object) -> None:
+    """Regression: each restart waited for room for a second pod, also that for an upgrade of the operator."""
+    overlay = {"compute": {"spec": {"containers": [{"name": "compute", "resources": resources}]}}}
+    made(store, compute=ALONE, overlay=overlay)
+
+    assert not seen(store, compute=ALONE, overlay=overlay, postgres={"image": "engine:new"}).needs_other_room
+
+
+@pytest.mark.parametrize("rewritten", ["mirror.example:5000/cache/engine:1", "mirror.example/engine:1@sha256:0a"])
+def test_new_image_needs_no_other_room_if_a_webhook_names_a_mirror(store: ApiInMemory, rewritten: str) -> None:
+    """Regression: the pod's image was not the declared one, so the upgrade counted as a change of the overlay."""
+    pod, _ = made(store, compute=ALONE, postgres={"image": "example.org/engine:1"})
+    pod["containers"][0]["image"] = rewritten
+
+    assert not seen(store, compute=ALONE, postgres={"image": "example.org/engine:2"}).needs_other_room

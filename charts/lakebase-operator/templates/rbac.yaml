@@ -8,7 +8,7 @@ permission to delete the object, so `delete` is granted even for kinds that the 
 - apiGroups: [lakebase.dev]
   resources: [lakebaseclusters, databases]
   verbs: [get, list, watch]
-# Only to fill in `spec.compute.replicas`, whose default depends on `spec.size`.
+# Only to fill in the defaults that depend on `spec.size`.
 - apiGroups: [lakebase.dev]
   resources: [lakebaseclusters]
   verbs: [patch]

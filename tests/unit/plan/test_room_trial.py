@@ -66,6 +66,19 @@ def test_primary_serves_for_as_long_as_no_node_takes_the_pod(has_other_image: bo
     assert any("demo-0 serves meanwhile: make room, take the change back" in line for line in decided.waiting)
 
 
+@pytest.mark.parametrize(
+    ("primary", "falls_back"),
+    [({}, False), ({"leaving": True}, False), ({"running": False}, True), ({"lost": True}, True)],
+)
+def test_replica_gets_the_former_pod_only_if_the_primary_failed(primary: dict[str, object], falls_back: bool) -> None:
+    """A refused change must not keep the lakebase without a compute."""
+    observed = changed(changed(without_node(on_trial()), "demo-1", instance="", running=False), "demo-0", **primary)
+
+    steps = [it for it in acts(plan(cluster(compute=ALONE), observed)) if isinstance(it, EnsureMember)]
+
+    assert any(it.manifest.name == "demo-1" and not it.is_trial for it in steps) is falls_back
+
+
 def test_trial_ends_with_a_switchover_or_with_the_change() -> None:
     """No replica stays behind when the change is taken back."""
     taken_back = with_status(without_node(look(ready(compute={"replicas": 1}))), not_in_force=OUTDATED)
@@ -98,6 +111,15 @@ def test_lakebase_stays_awake_while_no_node_takes_the_pod(replicas: int) -> None
     declared = cluster(compute={"replicas": replicas, "sleepAfter": "1h"})
 
     asleep = conditions(plan(declared, without_node(on_trial())))["Asleep"]
+
+    assert (asleep.status, asleep.message) == ("False", "the changed pod of the computes is yet to start")
+
+
+def test_lakebase_stays_awake_between_two_replicas_that_try_the_pod() -> None:
+    """A replica that has been silent for two minutes is dropped, and the sleep is decided before the next one is added."""
+    observed = with_status(too_small(look(ready(compute=ALONE))), not_in_force=OUTDATED)
+
+    asleep = conditions(plan(cluster(compute={**ALONE, "sleepAfter": "1h"}), observed))["Asleep"]
 
     assert (asleep.status, asleep.message) == ("False", "the changed pod of the computes is yet to start")
 

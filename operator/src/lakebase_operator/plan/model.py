@@ -503,6 +503,8 @@ class EnsureMember:
     """The files are for the compute's present pod, although another one is declared: that waits for the maintenance window."""
     replaces_waiting_pod: bool = False
     """Make the pod again although its revision is the same, unless a node has taken it meanwhile."""
+    is_trial: bool = False
+    """The compute is to try the declared pod. If that is refused, it does not start with the last accepted one instead."""
 
     @property
     def keeps_running(self) -> bool:

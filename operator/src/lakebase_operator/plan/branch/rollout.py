@@ -67,7 +67,7 @@ from lakebase_operator.plan.core.promotion_candidates import (
 )
 from lakebase_operator.plan.core.quorum import Log, is_majority
 from lakebase_operator.plan.core.restart_marks import marked
-from lakebase_operator.plan.core.room_trial import is_trying_room, needs_other_room
+from lakebase_operator.plan.core.room_trial import is_trying_room, needs_other_room, tries_room
 from lakebase_operator.plan.core.seal import is_returning
 from lakebase_operator.plan.model import EnsureMember, ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
@@ -264,8 +264,9 @@ def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
     member, manifest = draft.observed.members.get(manifest.name), marked(draft, manifest)
     if member is not None and member.start_problem:
         draft.wait(f"{manifest.name}: {member.start_problem}")
+    is_trial = tries_room(draft, manifest.name)
     if member is None or not member.instance:
-        draft.ensure(manifest)
+        draft.ensure(manifest, is_trial=is_trial)
         return []
     if member.revision != manifest.revision and _does_not_come_up(member):
         draft.ensure(manifest)
@@ -277,7 +278,7 @@ def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
         # Only a safekeeper that has not joined yet gets here without a disk, and the platform cannot restart it without one.
         lacks_disk = member.role is Role.SAFEKEEPER and member.sighted and not member.disk
         if manifest.digest != member.digest or lacks_disk or _is_due_to_start(member):
-            draft.ensure(manifest)
+            draft.ensure(manifest, is_trial=is_trial)
         elif member.quick_ends:
             draft.wait(f"{manifest.name}: {_early_end(member)}")
         return []

@@ -177,16 +177,17 @@ class Draft:
         """Adds a step that the stored status permits."""
         self.steps.append(step)
 
-    def ensure(self, manifest: Manifest, *, abandons_generation: int | None = None) -> None:
+    def ensure(self, manifest: Manifest, *, abandons_generation: int | None = None, is_trial: bool = False) -> None:
         """Adds the step that makes a member run with this manifest. It restarts a process only if another revision was observed.
 
         So a step that merely starts a member or updates its files stops nothing, however late it arrives.
         """
         member = self.observed.members.get(manifest.name)
         if member is None or not member.instance:
-            self.do(EnsureMember(manifest))
+            self.do(EnsureMember(manifest, is_trial=is_trial))
         else:
-            self.do(EnsureMember(manifest, member.instance, member.revision != manifest.revision, abandons_generation))
+            restarts = member.revision != manifest.revision
+            self.do(EnsureMember(manifest, member.instance, restarts, abandons_generation, is_trial=is_trial))
 
     def wait(self, text: str, topic: Topic | None = None, quoted: FirstError | None = None) -> None:
         """Records what is not done yet and why, for `status.waiting`."""

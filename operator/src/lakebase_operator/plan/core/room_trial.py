@@ -4,7 +4,7 @@ With replicas or spares, one of these gets a changed pod first, and the primary 
 that time, as it does for another image (`postgres_check.py`). Only the scheduler knows whether a pod fits.
 """
 
-from lakebase_operator.plan.core.computes import cannot_start, is_leaving
+from lakebase_operator.plan.core.computes import cannot_start, grant_of, is_leaving, silent_ms
 from lakebase_operator.plan.core.draft import Draft
 
 
@@ -25,9 +25,22 @@ def is_trying_room(draft: Draft) -> bool:
     return len(stored.computes) > 1 and needs_other_room(draft) and bool(stored.difference_of(stored.primary))
 
 
+def tries_room(draft: Draft, name: str) -> bool:
+    """Whether this compute is of use only with the declared pod. The former one would take the room for the change.
+
+    False once the primary may have failed: then any compute is better than none.
+    """
+    stored = draft.stored
+    primary = draft.observed.members.get(stored.primary)
+    if primary is None or not primary.needs_other_room or not primary.running or primary.lost:
+        return False
+    is_in_touch = primary.leaving or silent_ms(draft, stored.primary) < draft.spec.failover.detection
+    return is_in_touch and name != stored.primary and grant_of(draft, name) is not None
+
+
 def has_unplaced_change(draft: Draft) -> bool:
     """Whether the primary awaits a change for which no node has taken another compute. After a sleep, none might start."""
     stored, members = draft.stored, draft.observed.members
     others = [members[it.name] for it in stored.computes if it.name in members]
-    is_waiting = is_trying_room(draft) or any(it.start_problem and not it.machine for it in others)
+    is_waiting = needs_other_room(draft) or any(it.start_problem and not it.machine for it in others)
     return is_waiting and bool(stored.difference_of(stored.primary))

@@ -161,9 +161,13 @@ class Api:
         """Sets annotations on an existing object and returns the object. Raises: ApiFailed."""
         return await self.merge(kind, namespace, name, {"metadata": {"annotations": dict(annotations)}})
 
-    async def merge(self, kind: str, namespace: str, name: str, changes: Object) -> Object:
-        """Sends a JSON merge patch, in which None removes a field, and returns the object. Raises: ApiFailed."""
-        return await self._request("PATCH", KINDS[kind].path(namespace, name), None, changes, _MERGED)
+    async def merge(self, kind: str, namespace: str, name: str, changes: Object, *, manager: str = "") -> Object:
+        """Sends a JSON merge patch, in which None removes a field, and returns the object. Raises: ApiFailed.
+
+        manager: the owner of the changed fields in `managedFields`, if that is not to be the operator.
+        """
+        parameters = {"fieldManager": manager} if manager else None
+        return await self._request("PATCH", KINDS[kind].path(namespace, name), parameters, changes, _MERGED)
 
     async def create(self, document: Object, *, dry_run: bool = False) -> Object:
         """Creates an object that must not exist yet. dry_run: only validates it. Raises: ApiFailed."""

@@ -74,7 +74,7 @@ class MemberApplier:
         for document in companions(manifest, owner):
             await self._writer.put(document)
         if live is None:
-            await self._start(manifest, declared, present, now)
+            await self._start(step, declared, present, now)
         elif has_new_files:
             # A node refreshes a pod's files about once a minute, but at once when the pod changes.
             await self._api.annotate("Pod", owner.namespace, name, {naming.ANNOTATION_DIGEST: manifest.digest})
@@ -115,13 +115,15 @@ class MemberApplier:
         else:
             await self._writer.delete_pod(live)
 
-    async def _start(self, manifest: Manifest, declared: Template, ended: Object | None, now: datetime) -> None:
+    async def _start(self, step: EnsureMember, declared: Template, ended: Object | None, now: datetime) -> None:
         """Creates the member's pod, in place of the pod `ended` if there is one."""
-        name, used = manifest.name, declared
+        manifest, name, used = step.manifest, step.manifest.name, declared
         last = self._parts.exits.get(name, now)
         try:
             manifest = await self._dry_run(manifest, used, ended)
         except CallRefused:
+            if step.is_trial:
+                raise
             # A mistake in the manifest must not keep a lost member away: fall back to the last accepted template. The member then
             # counts as outdated, and its restart reports the refusal.
             used = self._parts.accepted.get(manifest.role, declared)

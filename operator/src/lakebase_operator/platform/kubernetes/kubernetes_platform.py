@@ -24,7 +24,6 @@ from lakebase_operator.platform.kubernetes.custom_resources import (
     stored_status,
     with_mistake,
 )
-from lakebase_operator.platform.kubernetes.default_replicas import DefaultReplicas
 from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.observe import Observer
@@ -32,6 +31,7 @@ from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.previous_spec import PreviousSpec
 from lakebase_operator.platform.kubernetes.running_images import running_images
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.spec_defaults import SpecDefaults
 from lakebase_operator.platform.kubernetes.turns import Turns
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata, version
 from lakebase_operator.resources.kubernetes.meta import Object
@@ -70,7 +70,7 @@ class KubernetesPlatform:
         writer, of_host = ObjectWriter(api, objects, owner_of(found)), host.parts if host is not None else None
         self.parts = Parts(writer, settings, self._previous.templates, of_host)
         self.observer = Observer(self.parts, nodes)
-        self._default_replicas = DefaultReplicas(api)
+        self._spec_defaults = SpecDefaults(api)
         self._applier = Applier(self.parts, nodes, self.seen)
         self._nodes = nodes
         self.budget = ComputeBudget(writer)
@@ -103,7 +103,7 @@ class KubernetesPlatform:
         await self.budget.keep(cluster.spec, time.monotonic(), self._nodes.cordoned)
         found, declared, host = self.found, self._declared, None
         if isinstance(cluster, LakebaseCluster) and cluster.metadata.generation == metadata(found)["generation"]:
-            self.seen(await self._default_replicas.fill_in(found, cluster.spec.compute.replicas))
+            self.seen(await self._spec_defaults.fill_in(found, time.monotonic()))
             found = self.found
         if isinstance(declared, AcceptedBranch):
             host = self._family.host(declared.declared(found, stored_status(found)))

@@ -1,5 +1,6 @@
 """What a compute's pod needs of a node: whether its next pod needs more, and whether it could do with less disk."""
 
+import re
 from dataclasses import replace
 from datetime import datetime
 from fractions import Fraction
@@ -19,6 +20,7 @@ from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.roles import ROLES
 
 _DISK = "ephemeral-storage"
+_TAG = re.compile(r":[^:/]*$")
 _NO_DISK_SECONDS = 15.0
 """How long a pod waits for a node with room for all budgets of its disk. The pod that it replaces is gone by then."""
 
@@ -26,9 +28,12 @@ _NO_DISK_SECONDS = 15.0
 def needs_other_room(pod: Object, declared: Template, spec: ClusterSpec, now: datetime) -> bool:
     """Whether the next pod of a compute might not fit where this one runs. Any change of the overlay counts."""
     container = compute_container(pod)
-    templates = (declared, replace(declared, image=str(container.get("image", ""))))
-    if not any(differs_at_most_in_resources(pod, each, now) for each in templates):
+    images = _possibly_declared(str(container.get("image", "")), declared.image)
+    if not any(differs_at_most_in_resources(pod, replace(declared, image=each), now) for each in images):
         return True
+    if overlaid := cast("dict[str, Object | None]", compute_container(declared.overlay).get("resources")):
+        # With such an overlay, only a pod with the same CPU and memory gets here.
+        return _DISK not in (overlaid.get("requests") or {}) and _needs_more_disk(pod, spec)
     # A resize that the node has no room for is in the pod's spec, but not in its status.
     present = _quantities(container, "requests") | _quantities(container_of(pod), "requests")
     next_container: Object = {"resources": resources(declared.resources)}
@@ -51,6 +56,12 @@ def with_less_disk(manifest: Manifest, used: Template, refusal: str) -> Manifest
         return None
     more = min(0, (disk_limit(refusal) or used.volume.size) - used.volume.size)
     return replace(manifest, more_disk_bytes=more) if more < manifest.more_disk_bytes else None
+
+
+def _possibly_declared(running: str, declared: str) -> set[str]:
+    """The images that a pod may have been made with. A webhook that sends pods to a mirror keeps their tags."""
+    repository, tag = _TAG.sub("", declared.partition("@")[0]), _TAG.search(running.partition("@")[0])
+    return {declared, running, repository + (tag[0] if tag else "")}
 
 
 def _needs_more_disk(pod: Object, spec: ClusterSpec) -> bool:
