@@ -85,14 +85,14 @@ def test_only_primary_is_kept_until_a_node_takes_its_next_pod(small: Lakebase) -
     wait_for("the switchover", lambda: small.primary() not in before, 60, lambda: str(small.status()))
 
 
-def test_only_primary_is_changed_under_a_full_quota_as_the_status_says(small: Lakebase) -> None:
+def test_only_primary_changes_under_a_full_quota_as_advised(small: Lakebase, namespace: DirectNamespace) -> None:
     """The replica that is to try the pod is refused. Deleting the primary's pod lets the change through.
 
     Regression: the replica started with the former size instead. The two computes then kept each other from growing for ever.
     """
     small.change(compute={"replicas": 0})
     for replica in small.replicas():
-        small.namespace.remove("pod", replica)
+        namespace.remove("pod", replica)
     small.wait_ready()
     wait_for("only the primary is left", lambda: not small.replicas(), 60)
     before, quota = small.pods("compute"), ("quota", "full")
@@ -110,6 +110,6 @@ def test_only_primary_is_changed_under_a_full_quota_as_the_status_says(small: La
 
     wait_for("the reason and the advice", says_why, 30, lambda: str(small.status()))
     assert small.pods("compute") == before
-    small.namespace.remove("pod", small.primary())
+    namespace.remove("pod", small.primary())
     small.wait_replaced("compute", before, 60)
     small.namespace.kubectl("delete", *quota)
