@@ -157,7 +157,7 @@ class East:
 
     def command(self, verb: str, *options: str, status: int = 0) -> str:
         """Runs `lakebase backup stream VERB`."""
-        return lakebase("backup", "stream", verb, f"--from={self.url}", *options, status=status)
+        return lakebase("backup", "stream", verb, f"--from={self.url}", *options, status=status, **self.variables)
 
 
 @pytest.fixture(scope="module")
@@ -280,7 +280,9 @@ def test_of_a_revival_and_the_restore_of_a_standby_only_one_succeeds(east: East)
 def test_a_busy_stream_rarely_lists_and_goes_on_in_a_strict_versioned_bucket(east: East) -> None:
     """Regressions: each object cost a list. The check of conditional writes never passed with one write a second for a name, and
     left an object each time. After a backup, lists ran into the deleted objects, and stopped the stream for good.
+    A list that hung was not reported, or hid a seal. An archived object of the check stopped all writers.
     """
+    east.cluster.expect_log("the stream is sealed")
     bucket = StrictBucket()
     with east.using(bucket):
         east.back_up()
@@ -303,7 +305,10 @@ def test_a_busy_stream_rarely_lists_and_goes_on_in_a_strict_versioned_bucket(eas
         # The engine of preview 4 would have left only the newest.
         bucket.remove(older)
         bucket.skips_slowly = True
+        bucket.archived.add(f"{east.cluster.id}/check-conditions")
         shipper = east.start_shipper(max_loss_ms=5000)
+        shipper.wait_status(is_cut_off=True, trouble="the stream cannot be read: listing it takes more than 5s")
+        bucket.may_end_slow_lists.set()
         wait_for("the first slow list", lambda: shipper.status()["object"])
         bucket.slow_lists = 0
         east.execute("truncate acknowledged")
@@ -312,20 +317,30 @@ def test_a_busy_stream_rarely_lists_and_goes_on_in_a_strict_versioned_bucket(eas
             waiting = max(bucket.numbers())
             wait_for("objects beside that list", lambda: max(bucket.numbers()) >= max(waiting, newest) + 2)
         assert (bucket.slow_lists, shipper.status()["max_loss_ms"]) == (0, 5000)
-        assert len([key for key in bucket.objects if "/check-" in key]) == 1
+        assert [key for key in bucket.objects if "/check-" in key] == list(bucket.archived)
+
+        shipper.process.stop()
+        bucket.skips_slowly, bucket.hangs_on_backups = False, True
+        shipper = east.start_shipper()
+        shipper.wait_status(state="shipping", is_cut_off=False, backup=None)
+        shipper.process.stop()
+        bucket.hangs_on_backups = False
+        east.command("seal", f"--by={uuid.uuid4()}")
+        bucket.hangs_on_backups = True
+        east.start_shipper().wait_status(state="sealed")
 
 
 def test_pruning_reaches_the_oldest_objects_behind_a_week_of_locked_ones(east: East) -> None:
-    """Regression: it listed the newest 500,000, which were all locked, so that nothing was ever removed."""
-    bucket = LockedStream(free=2500, newest=600_000)
+    """Regressions: it listed the newest 500,000, which were all locked. It stopped at an old object under a legal hold."""
+    bucket = LockedStream(held={1, 2}, free=7500, newest=600_000)
     with east.using(bucket):
         east.start_stream().process.stop()
         bucket.grow_old()
 
         assert "stays for now" in run_engine(["backup", "prune", f"--from={east.url}"], 0, east.variables).stderr
 
-    assert bucket.removed == set(range(1, 2501))
-    assert bucket.refused_deletions < 1000
+    assert bucket.removed == set(range(3, 7501))
+    assert bucket.refused_deletions < 3000
     assert bucket.counts["LIST"] < 100
 
 

@@ -1,6 +1,7 @@
 """Stand-ins for the buckets in which a stream has a hard time. They know its objects by `docs/formats/stream.md`."""
 
 import struct
+import threading
 import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -80,6 +81,8 @@ class StrictBucket(WatchedBucket):
         self.refused_writes = 0
         self.skips_slowly = False
         """A list past the stream's oldest object takes longer than the shipper's 5 s, and one of the probes does not end."""
+        self.may_end_slow_lists = threading.Event()
+        self.hangs_on_backups = False
         self.slow_lists = 0
         self.has_probe_list = False
         self._written_at: dict[str, float] = {}
@@ -95,25 +98,28 @@ class StrictBucket(WatchedBucket):
         if self.skips_slowly and query.get("prefix", "").endswith("/probes/"):
             self.has_probe_list = True
             hold(600)
+        if self.hangs_on_backups and not query.get("prefix", "").endswith("/stream/"):
+            hold(600)
         return super()._list(query)
 
     def _list_to_the_end(self) -> None:
         if self.skips_slowly:
             self.slow_lists += 1
             hold(5.5)
+            self.may_end_slow_lists.wait(600)
 
 
 class LockedStream(WatchedBucket):
-    """After `grow_old`, the stream has all numbers up to `newest`, and those above `free` are locked. Most have no bytes."""
+    """After `grow_old`, the stream has all numbers up to `newest`, and `held` and those above `free` are locked."""
 
-    def __init__(self, free: int, newest: int) -> None:
+    def __init__(self, held: set[int], free: int, newest: int) -> None:
         super().__init__()
-        self._free, self._newest, self._is_old = free, newest, False
+        self._held, self._free, self._newest, self._is_old = held, free, newest, False
         self.removed: set[int] = set()
         self.refused_deletions = 0
 
     def grow_old(self) -> None:
-        """Gives the stream's first object the number `newest`."""
+        """Gives the stream's first object the number `newest`. The others have no bytes."""
         first = max(key for key in self.objects if "/stream/" in key)
         stored = bytearray(self.objects[first])
         struct.pack_into("<Q", stored, 64, self._newest)
@@ -131,7 +137,7 @@ class LockedStream(WatchedBucket):
     def _delete(self, keys: list[str]) -> Answer:
         for key in keys:
             if self._is_old and "/stream/" in key:
-                if _number(key) <= self._free:
+                if _number(key) <= self._free and _number(key) not in self._held:
                     self.removed.add(_number(key))
                 else:
                     self.locked.add(key)

@@ -26,6 +26,8 @@ const REFUSED_RECORDS_MAX: usize = 16;
 const STREAM_KEPT: u64 = 8;
 /// Objects of the stream that are listed at once: a few more than make a backup due.
 const STREAM_LISTED: usize = 5000;
+/// Objects of the stream that are deleted at once. At most what a store takes in one request, so that it tries them all.
+const STREAM_BATCH: usize = 1000;
 
 /// The result of a removal.
 #[derive(Debug, Default)]
@@ -144,8 +146,8 @@ impl Backups {
         ask(&self.storage, |storage| storage.remove_unfinished_before(&end))
     }
 
-    /// Removes the objects of the stream with these numbers, oldest first; returns whether all are gone. It stops at a refusal,
-    /// since locks end in the order of age.
+    /// Removes the objects of the stream with these numbers, oldest first; returns whether to go on with newer ones. It stops when
+    /// a full batch is refused, since locks end in the order of age. Fewer objects may be under a legal hold, which has no end.
     ///
     /// A list begins with the newest object, and a lock may cover millions. So the older numbers are halved until a list has all
     /// their objects: the depth is at most 64.
@@ -161,9 +163,18 @@ impl Backups {
                 return Ok(false);
             }
         }
-        let is_gone = self.try_delete(listed.keys().map(|number| self.stream_key(*number)), pruned)?;
-        pruned.bytes += if is_gone { listed.values().sum() } else { 0 };
-        Ok(is_gone)
+        for batch in Vec::from_iter(listed).chunks(STREAM_BATCH) {
+            let mut gone = batch.to_vec();
+            if !self.try_delete(batch.iter().map(|(number, _)| self.stream_key(*number)), pruned)? {
+                let (left, _) = self.objects_below(batch[batch.len() - 1].0 + 1, batch.len())?;
+                gone.retain(|(number, _)| !left.contains_key(number));
+            }
+            pruned.bytes += gone.iter().map(|(_, bytes)| bytes).sum::<u64>();
+            if gone.is_empty() && batch.len() == STREAM_BATCH {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns whether all objects are gone. A refusal is noted in `pruned`.

@@ -10,7 +10,7 @@ use crate::{
     local::Mode,
     metrics::Operation,
     retry::{RetryPolicies, RetryPolicy},
-    storage::{Context, PutNew, RemoteStorage},
+    storage::{Context, RemoteStorage},
 };
 
 impl RemoteStorage {
@@ -64,14 +64,20 @@ impl Context {
         // Google Cloud Storage and R2 take one write a second for a name, so a caller's short budget would not do.
         let budget = self.policies.write.budget.max(RetryPolicies::default().write.budget);
         let (bytes, policy) = (Bytes::from_static(b"\n"), RetryPolicy { budget, ..self.policies.write });
-        if self.backend.is_local() || self.create(key, bytes.clone(), policy).await? != PutNew::Created {
+        if self.backend.is_local() {
             return Ok(true);
         }
-        let again = async |_| match self.backend.put(key, bytes.clone(), Mode::Create).await {
-            Ok(()) => Ok(false),
-            Err(AttemptError::AlreadyThere(_)) => Ok(true),
-            Err(error) => Err(error),
-        };
-        self.try_for(Operation::PutNew, key, policy, again).await
+        // The object is never read: an old one may be archived, or encrypted with a key that is retired.
+        for _ in 0..2 {
+            let is_refused = async |_| match self.backend.put(key, bytes.clone(), Mode::Create).await {
+                Ok(()) => Ok(false),
+                Err(AttemptError::AlreadyThere(_)) => Ok(true),
+                Err(error) => Err(error),
+            };
+            if self.try_for(Operation::PutNew, key, policy, is_refused).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

@@ -30,8 +30,9 @@ const PAGES_MAX: usize = 100_000;
 const SLOW_PAGE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Keys of the first and of each further page when only the first name is wanted. A list for more keys than the directory has goes
-/// through all its deleted objects. Further pages are needed only where other names come first.
-const FIRST_KEYS: [usize; 2] = [1, 16];
+/// through all its deleted objects. Further pages are needed only where other names come first. Together the first two pages
+/// want fewer keys than pruning leaves of a stream.
+const FIRST_KEYS: [usize; 2] = [1, 4];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted<'a> {

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard},
+    time::Duration,
 };
 
 use admin::Notices;
@@ -12,6 +13,9 @@ use identity::Tls;
 use remote_storage::RemoteStorage;
 
 use crate::{config::Config, metrics::Metrics, state::State, status::Status};
+
+/// A look for the newest object that takes longer is reported, while it goes on: a seal may have come meanwhile.
+const LOOK_OVERDUE: Duration = Duration::from_secs(5);
 
 pub struct Process {
     pub config: Config,
@@ -74,6 +78,14 @@ impl Process {
         None
     }
 
+    /// Runs a look for the stream's newest object, so that the status can tell when it hangs.
+    pub fn looking<T>(&self, look: impl FnOnce() -> T) -> T {
+        self.state().looking_since = Some(driver::now());
+        let outcome = look();
+        self.state().looking_since = None;
+        outcome
+    }
+
     pub fn status(&self) -> Status {
         let (state, now) = (self.state(), driver::now());
         let (newest, shipped, committed) = (state.newest(), state.shipped(), state.survey.committed(now));
@@ -87,6 +99,9 @@ impl Process {
         };
         let trouble = self.troubles().iter().find(|(part, _)| is_trouble(part)).map(|(_, text)| text.clone());
         let slow = self.storage.failing_write().map(|(_, cause)| format!("the stream cannot be written: {cause}"));
+        let is_overdue = state.looking_since.is_some_and(|since| now.since(since) >= LOOK_OVERDUE);
+        let overdue = || format!("the stream cannot be read: listing it takes more than {LOOK_OVERDUE:?}");
+        let slow = slow.or_else(|| is_overdue.then(overdue));
         let is_cut_off = slow.is_some() || self.troubles().contains_key(&Part::Stream);
         Status {
             version: env!("CARGO_PKG_VERSION").to_owned(),

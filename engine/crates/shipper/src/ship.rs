@@ -50,8 +50,16 @@ impl Shipper<'_> {
     fn round(&mut self, has_failed: bool) -> Result<bool, BackupError> {
         if self.stream.created().is_none() {
             // A shipper that may no longer write has to see a seal, too.
-            let newest = if has_failed { self.stream.look() } else { self.stream.newest() }?;
-            self.watching.get_or_insert_with(|| start_watching(self.process.clone(), &newest));
+            let newest = self.find(if has_failed { Stream::look } else { Stream::newest })?;
+            // An open stream waits for the newest backup, but the operator must hear of a seal or an end at once.
+            if matches!(newest.kind, Kind::Seal { .. } | Kind::End) {
+                self.learn(newest);
+            }
+            self.watching.get_or_insert_with(|| start_watching(self.process.clone(), newest));
+            // A further look could find a provisional seal cancelled, when the watch has already ended.
+            if matches!(newest.kind, Kind::Seal { .. }) {
+                return Ok(false);
+            }
             self.learn(newest);
         }
         // A file that cannot be read promises nothing.
@@ -61,8 +69,8 @@ impl Shipper<'_> {
         let Some((next, wal)) = next else {
             // The next number may be taken and pruned. A shipper finds that out with its next object, but one that waits has none.
             let is_shipping = self.process.state().phase(driver::now()) == Phase::Shipping;
-            let newest = if is_shipping { self.stream.look_if_followed() } else { self.stream.look() };
-            self.learn(newest?);
+            let newest = self.find(if is_shipping { Stream::look_if_followed } else { Stream::look })?;
+            self.learn(newest);
             return Ok(false);
         };
         if !self.has_conditions {
@@ -72,7 +80,8 @@ impl Shipper<'_> {
         self.stream.append(next, &wal)?;
         let is_unlisted = self.stream.created().is_some()
             && self.process.state().skips_list(next, driver::now(), Time::now().unix_ms());
-        let newest = if is_unlisted { next } else { self.stream.newest().inspect(|newest| self.learn(*newest))? };
+        let newest =
+            if is_unlisted { next } else { self.find(Stream::newest).inspect(|newest| self.learn(*newest))? };
         if newest == next {
             self.process.metrics.objects.inc();
             self.process.metrics.wal_bytes.inc_by(wal.len() as u64);
@@ -81,6 +90,10 @@ impl Shipper<'_> {
             }
         }
         Ok(self.process.state().is_behind())
+    }
+
+    fn find(&mut self, look: fn(&mut Stream) -> Result<Header, BackupError>) -> Result<Header, BackupError> {
+        self.process.looking(|| look(&mut self.stream))
     }
 
     fn learn(&self, newest: Header) {

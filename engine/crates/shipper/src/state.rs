@@ -39,6 +39,8 @@ pub struct State {
     pub backup: Option<BackupEnd>,
     /// An object that is at least [`OBJECTS_MAX`] before the newest.
     pub distant: Option<Header>,
+    /// When the look for the newest object began that is under way.
+    pub looking_since: Option<Instant>,
     /// The newest object of the stream, and since when it is known.
     newest: Option<(Header, Instant)>,
     /// Whether the stream had this log since the start.
@@ -58,6 +60,7 @@ impl State {
             promise_ms: 0,
             backup: None,
             distant: None,
+            looking_since: None,
             newest: None,
             has_had_log: false,
             begin: None,

@@ -2,7 +2,7 @@
 //! bucket, so the stream does not wait for them.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, mpsc},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -19,6 +19,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// How often to list the backups, and how often to look while one is due or the list has failed.
 const BACKUPS_INTERVAL: Duration = Duration::from_secs(60);
 const DUE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the stream waits for the first look for a backup.
+const FIRST_READ_WAIT: Duration = Duration::from_secs(5);
 
 struct Watcher {
     process: Arc<Process>,
@@ -31,12 +33,20 @@ struct Watcher {
     last_number: u64,
 }
 
-/// Looks for the newest backup, at which a new stream begins, and then watches on a thread of its own until the stream is sealed.
-pub fn start_watching(process: Arc<Process>, newest: &Header) -> JoinHandle<()> {
+/// Watches on a thread of its own until the stream is sealed. Waits a while for the newest backup, at which a new stream begins.
+pub fn start_watching(process: Arc<Process>, newest: Header) -> JoinHandle<()> {
     let backups = Backups::new(process.storage.clone(), process.config.cluster);
     let mut watcher = Watcher { process, backups, backups_asked: None, backups_listed: None, last_number: 0 };
-    watcher.read_backups(newest);
-    thread::spawn(move || watcher.watch())
+    let (reading, read) = mpsc::sync_channel::<()>(0);
+    let watching = thread::spawn(move || {
+        watcher.read_backups(&newest);
+        drop(reading);
+        watcher.watch();
+    });
+    if read.recv_timeout(FIRST_READ_WAIT) == Err(mpsc::RecvTimeoutError::Timeout) {
+        tracing::info!("the backups are slow to list: the stream goes on meanwhile");
+    }
+    watching
 }
 
 impl Watcher {
