@@ -5,11 +5,12 @@ Some bounded lists fill for 256 rounds, so in a short run it reports those as gr
 """
 
 import json
+import multiprocessing
 import os
 import ssl
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -24,8 +25,9 @@ from lakebase_operator.platform.local import procfs
 from lakebase_operator.resources.site import Port
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.failures import LOGS
+from lakebase_testing.forked_command import run_forked
 from lakebase_testing.jumping_clock import DAY, HOUR, JumpingClock
-from lakebase_testing.local import NAME, LocalLakebase
+from lakebase_testing.local import NAME, LocalBranch, LocalLakebase
 from lakebase_testing.postgres import Connection
 from lakebase_testing.waiting import wait_for
 from years.gauges import measure
@@ -52,6 +54,16 @@ class Years:
         with lakebase.connect() as connection:
             create_table(connection)
             connection.execute("create table ledger (round int primary key, count int, sum bigint)")
+        # Loading a command takes a third of a round's CPU time, so commands are forked. Only a new fork server can get the clock.
+        preload = ("LD_PRELOAD", lakebase.environment["LD_PRELOAD"])
+        self.forkers = ProcessPoolExecutor(2, multiprocessing.get_context("spawn"), os.putenv, preload)
+
+    def command(self, *arguments: str) -> str:
+        """Runs a command that must succeed, and returns its output."""
+        line = ["local", *arguments, "--dir", str(self.lakebase.directory.root)]
+        done = self.forkers.submit(run_forked, line, os.environ | self.lakebase.environment, JOBS_SECONDS).result()
+        assert done.returncode == 0, done
+        return done.stdout
 
     def live(self, number: int) -> dict[str, float]:
         """Lets a round pass, and judges its commits; returns the time that the new primary took."""
@@ -94,17 +106,17 @@ class Years:
         if change == "kill":
             procfs.kill_trees([self.lakebase.process(before.primary)])
         else:
-            self.lakebase.command("switchover")
+            self.command("switchover")
         first = wait_for("a commit of the next primary", lambda: first_of_another(inserters.signed()))
         return first.acknowledgement.received_at - began_at
 
     def branch(self, name: str, acknowledged: set[int]) -> None:
         """Makes a branch, reads and changes it, and deletes it."""
-        branch = self.lakebase.branch(name)
+        branch = LocalBranch(self.lakebase, name, self.command("branch", "--name", name).splitlines()[-1])
         with branch.connect() as connection:
             self.judge(connection, acknowledged)
             connection.execute("delete from ledger")
-        branch.delete()
+        self.command("branch", "--name", name, "--delete")
 
     def wait_well(self) -> ClusterStatus:
         """Waits for the replica, and for the end of all jobs, which would exceed their time limits at the next jump."""
@@ -162,6 +174,7 @@ def test_five_years_lose_no_commit_and_leave_nothing_behind(tmp_path: Path) -> N
                     years.renew_certificates()
                 print(json.dumps(measure(lakebase, backups) | times), file=samples, flush=True)
 
+        years.forkers.shutdown()
         lakebase.administer(years.wait_well().primary, "pg_amcheck", "--install-missing", "--heapallindexed", "app")
         lakebase.command("backup")
 
