@@ -22,7 +22,8 @@ const F_SETSIG: libc::c_int = 10;
 /// A process that has not ended this long after SIGTERM is killed.
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 /// The environment variables that every child gets. By the last one, the operator finds the processes of a job.
-const HARMLESS_VARIABLES: [&str; 6] = ["PATH", "LOCPATH", "TZ", "LD_LIBRARY_PATH", "LAKEBASE_IO", "LAKEBASE_MEMBER"];
+const HARMLESS_VARIABLES: [&str; 7] =
+    ["PATH", "LOCPATH", "TZ", "LD_LIBRARY_PATH", "LD_PRELOAD", "LAKEBASE_IO", "LAKEBASE_MEMBER"];
 
 /// Whether a child gets the environment variables that give access to object storage.
 #[derive(Clone, Copy, PartialEq, Eq)]
