@@ -19,6 +19,12 @@ use crate::limits::Evict;
 const DEFAULT_TABLESPACE: u32 = 1663;
 /// Most blocks that are on their way: a read of PostgreSQL waits behind 2 MiB at most.
 const PIECE_BLOCKS: usize = 256;
+/// A piece that takes longer has probably come from object storage, where each run of blocks is a request that all readers of the
+/// page server queue behind. The next piece then has half as many runs, and after a quicker one twice as many.
+const PIECE_LIMIT: Duration = Duration::from_millis(20);
+const RUNS_MIN: usize = 4;
+/// The fetch ends after this time. By then PostgreSQL has itself read the blocks that are still hot.
+const FETCH_LIMIT: Duration = Duration::from_secs(120);
 /// One part in this many of a list, its hottest, is fetched before the rest.
 const HOTTEST_PART: usize = 32;
 /// Most unlisted blocks that are fetched to join two runs. A block in a run costs a fraction of a single one.
@@ -64,8 +70,10 @@ async fn fetch(cache: &Cache, listed: Vec<BlockName>, whose: &str, is_over: impl
     let (began, map) = (driver::now(), cache.setup.blocks.map());
     let failures = map.counters().failures;
     let files = files_of(cache, &blocks);
-    let mut fetched = 0;
-    for piece in blocks.chunks(PIECE_BLOCKS) {
+    let (mut rest, mut runs_max, mut fetched) = (&blocks[..], RUNS_MIN, 0);
+    while !rest.is_empty() && driver::now().since(began) < FETCH_LIMIT {
+        let piece;
+        (piece, rest) = rest.split_at(piece_length(rest, runs_max));
         // Set for each piece: after a promotion, the replica's fetch may end and clear it while the primary's runs.
         cache.fetches_hot_blocks.set(true);
         let place = |name: &BlockName| Some((files[&file_key(name)]?, name.block % FILE_BLOCKS_MAX));
@@ -83,21 +91,37 @@ async fn fetch(cache: &Cache, listed: Vec<BlockName>, whose: &str, is_over: impl
             break;
         }
         fetched += absent.len();
+        let asked = driver::now();
         fetch_piece(cache, absent).await;
+        let is_slow = driver::now().since(asked) > PIECE_LIMIT;
+        runs_max = if is_slow { runs_max / 2 } else { runs_max * 2 }.clamp(RUNS_MIN, PIECE_BLOCKS);
     }
     cache.fetches_hot_blocks.set(false);
     let total_ms = driver::now().since(began).as_millis();
     tracing::info!(wanted = blocks.len(), fetched, total_ms, "{whose} hot blocks are fetched");
 }
 
+/// How many of the first `blocks` make a piece of at most `runs_max` runs. Runs of catalogs do not count: every session waits for them.
+fn piece_length(blocks: &[BlockName], runs_max: usize) -> usize {
+    let blocks = &blocks[..blocks.len().min(PIECE_BLOCKS)];
+    match blocks.partition_point(|name| name.relation < FIRST_NORMAL) {
+        0 => blocks.chunk_by(are_neighbours).take(runs_max).map(<[_]>::len).sum(),
+        catalogs => catalogs,
+    }
+}
+
+fn are_neighbours(name: &BlockName, next: &BlockName) -> bool {
+    BlockName { block: name.block.wrapping_add(1), ..*name } == *next
+}
+
 /// At most `room` blocks: the catalogs, the hottest blocks, and then the rest in runs, since neighbours share a request, a block of
-/// a layer and a write. The runs pass over hotter blocks, which are there by then.
+/// a layer and a write. The runs pass over hotter blocks, which are there by then. Blocks without a neighbour come last.
 fn order_of_fetching(mut listed: Vec<BlockName>, room: usize) -> Vec<BlockName> {
     listed.truncate(room);
     let mut spare = room - listed.len();
     let mut rest = listed.split_off(listed.len() / HOTTEST_PART);
     rest.sort_unstable();
-    let mut blocks = listed;
+    let mut blocks = Vec::new();
     for (at, name) in rest.iter().enumerate() {
         blocks.push(*name);
         let next = rest.get(at + 1).filter(|next| BlockName { block: name.block, ..**next } == *name);
@@ -107,8 +131,11 @@ fn order_of_fetching(mut listed: Vec<BlockName>, room: usize) -> Vec<BlockName> 
             blocks.extend((1..=gap).map(|step| BlockName { block: name.block + step, ..*name }));
         }
     }
-    blocks.sort_by_key(|name| name.relation >= FIRST_NORMAL);
-    blocks
+    let mut runs: Vec<_> = blocks.chunk_by(are_neighbours).collect();
+    runs.sort_by_key(|run| run.len() == 1);
+    listed.extend(runs.concat());
+    listed.sort_by_key(|name| name.relation >= FIRST_NORMAL);
+    listed
 }
 
 /// Requests blocks, and returns when none of them is on its way any more.
@@ -162,6 +189,19 @@ mod tests {
         for (room, expected) in [(100, &[1, 2, 3, 4, 5, 6, 7, 30][..]), (8, &[1, 2, 3, 4, 7, 30])] {
             assert_eq!([table(expected), vec![name(20_001, 32)]].concat(), order_of_fetching(listed.clone(), room));
         }
+    }
+
+    #[test]
+    fn single_blocks_come_after_runs() {
+        let listed = vec![name(20_000, 5), name(20_001, 1), name(20_001, 0)];
+        assert_eq!(vec![name(20_001, 0), name(20_001, 1), name(20_000, 5)], order_of_fetching(listed, 100));
+    }
+
+    #[test]
+    fn piece_has_few_runs_of_tables_but_all_of_catalogs() {
+        let pairs = |relation| (0..100).flat_map(move |at| [name(relation, 10 * at), name(relation, 10 * at + 1)]);
+        let blocks: Vec<_> = pairs(1259).chain(pairs(20_000)).collect();
+        assert_eq!([200, 8], [&blocks[..], &blocks[200..]].map(|blocks| piece_length(blocks, 4)));
     }
 
     #[test]
