@@ -168,6 +168,21 @@ pub fn new_bytes(map: &LayerMap, choice: &Choice) -> u64 {
     layers.iter().filter_map(|id| map.piece(*id)).map(|layer| layer.file_bytes).sum()
 }
 
+/// The most layers of level 0 that a read of one key visits. A shard has fewer of those than layers if rows were gathered, or if it
+/// has inherited from several shards.
+pub fn level0_height<'a>(layers: impl Iterator<Item = &'a LayerDescription>) -> usize {
+    let level0 = layers.filter(|layer| layer.kind == LayerKind::Delta && layer.level == 0);
+    let mut bounds: Vec<(Key, isize)> =
+        level0.flat_map(|layer| [(layer.keys.begin, 1), (layer.keys.end, -1)]).collect();
+    bounds.sort_unstable();
+    let (mut height, mut most) = (0usize, 0);
+    for (_, step) in bounds {
+        height = height.saturating_add_signed(step);
+        most = most.max(height);
+    }
+    most
+}
+
 fn level0_task(
     map: &LayerMap,
     limits: &Limits,
@@ -179,7 +194,7 @@ fn level0_task(
     layers.sort_by_key(|layer| layer.lsns);
     let mut rows: Vec<Row<'_>> = layers.chunk_by(|left, right| is_same_row(left, right)).map(Row).collect();
     let rows_max = u64::from(limits.level0_max) * if is_mostly_inherited(&layers) { INHERITED_FACTOR } else { 1 };
-    if rows.len() as u64 <= rows_max {
+    if level0_height(layers.iter().copied()) as u64 <= rows_max {
         return None;
     }
     let first_lost = rows.iter().position(|row| row.0.iter().any(|layer| lost.contains(&layer.id)));

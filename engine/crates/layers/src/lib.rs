@@ -36,7 +36,9 @@ mod varint;
 mod writer;
 
 pub use check::{CheckError, check_file};
-pub use compaction::{Choice, HISTORY_CHAIN_FACTOR, Limits, MergeTask, choose, image_keys, new_bytes, tile_tasks};
+pub use compaction::{
+    Choice, HISTORY_CHAIN_FACTOR, Limits, MergeTask, choose, image_keys, level0_height, new_bytes, tile_tasks,
+};
 pub use derive::{BranchPoint, DeriveError, derive, derive_branch};
 pub use error::{LayerError, PutError};
 pub use filter::KeyHash;

@@ -2,10 +2,10 @@
 //!
 //! `feed.rs` gets the batches; `intake.rs` turns their records into values of the open layer.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use filter::Batch;
-use layers::{Key, LayerKind, PutError};
+use layers::{Key, PutError, level0_height};
 use pgtypes::Lsn;
 use shardstore::ShardMachine;
 
@@ -129,9 +129,6 @@ impl Owner {
     }
 
     fn is_compaction_behind(&self) -> bool {
-        let manifest = self.storage.manifest();
-        let unmerged = manifest.layers.iter().filter(|layer| layer.kind == LayerKind::Delta && layer.level == 0);
-        // The layers of a gathered row have equal positions, and a read visits one of them.
-        unmerged.map(|layer| layer.lsns).collect::<BTreeSet<_>>().len() > UNMERGED_MAX
+        level0_height(self.storage.manifest().layers.iter()) > UNMERGED_MAX
     }
 }

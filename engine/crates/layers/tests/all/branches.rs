@@ -104,6 +104,23 @@ fn idle_branch_does_not_copy_its_parents_newest_layers_at_once() {
     assert!((0..4 * LIMITS.level0_max).any(|_| merges(&mut idle, Step::Idle(10))), "the layers of a read stay bounded");
 }
 
+/// Regression: the layers of all shards counted together. Each branch of a terabyte in four shards wrote a band for every tile.
+#[test]
+fn idle_branch_of_many_shards_does_not_copy_their_newest_layers() {
+    let mut parent = Shards::new();
+    assert!(parent.reshard(8));
+    for _ in 0..LIMITS.level0_max {
+        (0..KEYS).for_each(|number| parent.take(record(number), 0));
+        flush(&mut parent);
+    }
+
+    let mut idle = branch(&parent, 3, parent.lsn, 1, false).unwrap();
+
+    let level0 = idle.shards[0].map.layers().filter(|layer| layer.level == 0);
+    assert!(level0.count() > 4 * LIMITS.level0_max as usize);
+    assert!(!idle.shards[0].compact(&LIMITS));
+}
+
 #[test]
 fn branch_point_lies_in_the_history_of_every_parent() {
     let mut parent = worn_shard();
