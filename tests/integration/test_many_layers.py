@@ -19,10 +19,10 @@ from lakebase_testing.waiting import wait_for
 LAYERS = 2048
 STRIPE_BLOCKS = 32
 """Each stripe is a layer."""
-# A manifest cannot declare these settings, so the page server starts with a changed copy of its file. Its memory holds only a
+# A manifest cannot declare this setting, so the page server starts with a changed copy of its file. Its memory holds only a
 # fraction of the indexes.
 _WITH_SETTINGS = """
-{ echo 'index_cache_bytes = "512KiB"'; echo 'ingest.length_lists_from_bytes = "0B"'; cat "$4"; } > "$4.small"
+{ echo 'index_cache_bytes = "512KiB"'; cat "$4"; } > "$4.small"
 exec "$1" "$2" "$3" "$4.small"
 """
 
@@ -31,7 +31,7 @@ exec "$1" "$2" "$3" "$4.small"
 def large() -> Iterator[LargeLakebase]:
     """A lakebase of one shard with a replica."""
     directory, stripe_bytes = scratch("many-layers"), STRIPE_BLOCKS * 8192
-    options = (f"--stripe-blocks={STRIPE_BLOCKS}", f"--layer-bytes={stripe_bytes // 2}")
+    options = (f"--stripe-blocks={STRIPE_BLOCKS}", f"--layer-bytes={stripe_bytes // 2}", "--length-lists-from-bytes=0")
     store = Store.generate(directory, LAYERS * stripe_bytes >> 20, shards=1, options=options)
     places = {page_server(NAME, 0): {"wrapper": ["sh", "-c", _WITH_SETTINGS, "sh"]}}
     with LocalLakebase(replicas=1, places=places, up=False) as lakebase:
@@ -45,11 +45,12 @@ def large() -> Iterator[LargeLakebase]:
 def test_starts_do_not_load_an_index_for_each_layer(large: LargeLakebase) -> None:
     """Regression: each of these starts loaded the index of every layer, and a replica gave up before that had ended."""
     lakebase, first = large.lakebase, page_server(NAME, 0)
+    counts = {"import": requests_so_far(large, first, lakebase.dsn())}
     assert large.scatter(4 * STRIPE_BLOCKS, parts=2) == LAYERS / 4
     assert large.of_page_servers("layers") > LAYERS
 
     large.lose_page_server()
-    counts = {"page server": requests_so_far(large, first, lakebase.dsn())}
+    counts["page server"] = requests_so_far(large, first, lakebase.dsn())
     replica = large.replica()
     before = requests_so_far(large, first, lakebase.dsn())
     large.restart_replica(replica)

@@ -49,6 +49,8 @@ struct Arguments {
     stripe_blocks: u32,
     #[arg(long, default_value_t = import::LAYER_BYTES_TARGET)]
     layer_bytes: u64,
+    #[arg(long, default_value_t = import::LISTS_FROM_BYTES)]
+    length_lists_from_bytes: u64,
     #[arg(long)]
     scratch: PathBuf,
     /// OID of the tables' database
@@ -72,6 +74,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         shards: arguments.shards,
         striping: Striping { stripe_blocks: arguments.stripe_blocks },
         layer_bytes_target: arguments.layer_bytes,
+        length_lists_from_bytes: arguments.length_lists_from_bytes,
         scratch: arguments.scratch,
     };
     let storage = RemoteStorage::open(&arguments.object_storage)?;

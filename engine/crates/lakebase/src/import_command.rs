@@ -76,6 +76,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         shards,
         striping: Striping { stripe_blocks: arguments.stripe_blocks },
         layer_bytes_target: import::LAYER_BYTES_TARGET,
+        length_lists_from_bytes: import::LISTS_FROM_BYTES,
         scratch: arguments.scratch.clone(),
     };
     let storage = RemoteStorage::open(&arguments.object_storage)?;

@@ -154,7 +154,7 @@ impl Default for IngestConfig {
             freeze_interval: Duration::from_secs(60),
             backlog_bytes_max: 4 << 30,
             layer_bytes_target: 128 << 20,
-            length_lists_from_bytes: if is_always_listing { 0 } else { 8 << 30 },
+            length_lists_from_bytes: if is_always_listing { 0 } else { shard::LISTS_FROM_BYTES },
             test_ingest_delay_ms: 0,
             test_stall_compaction: false,
         }

@@ -11,11 +11,10 @@ use std::{
 
 use filter::Item;
 use layers::{Key, Striping, ValueKind};
-use pgformat::PAGE_BYTES;
 use pgtypes::{FrameSummary, Instant, Lsn};
 use shard::{
     Advisory, AdvisoryError, Ingest, IngestCause, ListPart, ListRecords, NoteTaker, StripeOf, begin_lists,
-    end_shared_list,
+    end_shared_list, weight_bytes,
 };
 
 use crate::{
@@ -34,9 +33,6 @@ const VALUES_MAX: usize = layers::VALUES_MAX as usize / 2;
 /// Copied databases whose pages are not written yet. At this number the open layer is frozen, and ingest waits: a read of a copy
 /// of a copy passes through all of them.
 pub const COPIES_MAX: usize = 64;
-
-/// Without lists, a start reads each length by itself, which costs about as much as the index of this many pages.
-const BLOCKS_PER_LENGTH: u64 = 64;
 
 pub struct Intake {
     process: Arc<Process>,
@@ -98,8 +94,8 @@ impl Intake {
             return Ok(());
         }
         let (ingest, config) = (self.ingest.borrow(), &self.process.config);
-        let blocks: u64 = ingest.sizes().map(|(_, size)| u64::from(size.length) + BLOCKS_PER_LENGTH).sum();
-        if !self.has_length_lists() && blocks * (PAGE_BYTES as u64) < config.ingest.length_lists_from_bytes {
+        let bytes = weight_bytes(ingest.sizes().map(|(_, size)| size.length));
+        if !self.has_length_lists() && bytes < config.ingest.length_lists_from_bytes {
             return Ok(());
         }
         self.has_length_lists.set(true);

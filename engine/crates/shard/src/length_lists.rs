@@ -8,6 +8,7 @@ use alloc::{collections::BTreeMap, vec, vec::Vec};
 
 use layers::{HashRange, KEY_BYTES, Key, KeyKind, Metadata, ValueKind};
 use pgtypes::Lsn;
+use redo::PAGE_BYTES;
 
 use crate::{
     error::{PoisonCause, RebuildError},
@@ -19,6 +20,11 @@ use crate::{
 /// A start reads one list for each part, usually from as many layers. A shard has lists only for the parts that it has whole.
 const PARTS: u64 = 64;
 const PART_HASHES: u64 = HashRange::ALL.end / PARTS;
+
+/// The usual size of a shard, by [`weight_bytes`], from which it has lists.
+pub const LISTS_FROM_BYTES: u64 = 8 << 30;
+/// Without lists, a start reads each length by itself, which costs about as much as the index of this many pages.
+const BLOCKS_PER_LENGTH: u64 = 64;
 
 /// The first byte of an image and of a record. Poison begins with 0.
 const VERSION: u8 = 1;
@@ -55,6 +61,11 @@ impl ListPart {
         // The cast loses nothing: every part begins below 2^32.
         Key::metadata(Metadata::Lengths { hash: self.range().begin as u32 })
     }
+}
+
+/// The size of a shard whose stripes have these lengths, in bytes of pages that would cost a start without lists as much.
+pub fn weight_bytes(lengths: impl Iterator<Item = u32>) -> u64 {
+    lengths.map(|length| (u64::from(length) + BLOCKS_PER_LENGTH) * PAGE_BYTES as u64).sum()
 }
 
 /// The keys and values of lengths in a rebuilt list, in the order of the keys; `None` if the bytes are no list.

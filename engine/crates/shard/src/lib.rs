@@ -34,7 +34,9 @@ pub use copy::{CopiedBlock, DatabaseCopy, PendingCopies};
 pub use error::{IngestCause, IngestFault, PoisonCause, Poisoned, RebuildError};
 pub use ingest::{AttachCause, AttachError, Done, Ingest};
 pub use kept_files::{KEPT_FILES_MAX, KeptFiles, KeptFilesError};
-pub use length_lists::{ListPart, ListRecords, begin_lists, end_shared_list, listed_lengths};
+pub use length_lists::{
+    LISTS_FROM_BYTES, ListPart, ListRecords, begin_lists, end_shared_list, listed_lengths, weight_bytes,
+};
 pub use lengths::StripeOf;
 pub use listing::{ListingError, MetadataListing};
 pub use metadata_state::LoadError;

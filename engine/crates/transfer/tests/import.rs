@@ -11,12 +11,13 @@ use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::Path};
 
 use backup::{RelationPages, Source};
 use layers::{
-    HEADER_BYTES, HashRange, Index, Key, KeyKind, LayerFile, Manifest, ShardId, Striping, TRAILER_BYTES, ValueKind,
+    HEADER_BYTES, HashRange, Index, Key, KeyKind, LayerFile, Manifest, Metadata, ShardId, Striping, TRAILER_BYTES,
+    ValueKind,
 };
 use pgtypes::{BranchId, ClusterId, LogId, Lsn};
 use postgres::{Postgres, Server};
 use remote_storage::{ClusterDescription, ClusterError, RemoteStorage, ShardError, ShardStore, block_on};
-use shard::StripeSize;
+use shard::{ListPart, StripeSize, listed_lengths};
 use transfer::{
     PgData, Progress,
     import::{self, Import, ImportError, Imported},
@@ -64,6 +65,11 @@ fn stopped_server<'a>(postgres: &'a Postgres, directory: &postgres::Directory, o
     server
 }
 
+/// The import with small stripes stands for a large database.
+fn has_lists(striping: Striping) -> bool {
+    striping != Striping::DEFAULT
+}
+
 fn import_to(directory: &Path, data: &Path, shards: u32, striping: Striping) -> Result<Imported, ImportError> {
     import_with(directory, data, shards, striping, &Silent)
 }
@@ -82,6 +88,7 @@ fn import_with(
         shards,
         striping,
         layer_bytes_target: import::LAYER_BYTES_TARGET,
+        length_lists_from_bytes: if has_lists(striping) { 0 } else { import::LISTS_FROM_BYTES },
         scratch: directory.parent().unwrap().to_owned(),
     };
     import::run(&import, &storage, progress)
@@ -162,9 +169,15 @@ fn compare(data: &Path, objects: &Path, scratch: &Path, shards: u32, striping: S
         assert_eq!(HashRange::even_part(shard, shards), manifest.range);
         assert_eq!(cluster.start_lsn, manifest.through.record_end);
         assert_eq!(cluster.start_lsn, manifest.horizon);
-        for (key, value) in values_of(&store, &manifest, scratch) {
+        let mut values = values_of(&store, &manifest, scratch);
+        assert_eq!(has_lists(striping), manifest.has_length_lists);
+        if manifest.has_length_lists {
+            take_lists(&mut values, manifest.range);
+        }
+        for (key, value) in values {
             assert!(manifest.range.contains(key), "{key:?} in shard {shard}");
             match key.kind().unwrap() {
+                KeyKind::Metadata(Metadata::Lengths { .. }) => panic!("{key:?} is one list too many"),
                 KeyKind::Metadata(_) | KeyKind::Slru(..) => metadata.push((key, value)),
                 KeyKind::StripeSize { relation, fork, stripe } => {
                     let size = StripeSize::from_bytes(&value).unwrap();
@@ -188,6 +201,17 @@ fn compare(data: &Path, objects: &Path, scratch: &Path, shards: u32, striping: S
     }
     assert!(blocks.is_empty(), "blocks of nobody: {:?}", blocks.keys());
     compare_plan(data, metadata, &forks, &cluster);
+}
+
+/// Removes the lists of the parts that the shard has whole from its `values`, and compares each with the lengths of its part.
+fn take_lists(values: &mut BTreeMap<Key, Vec<u8>>, range: HashRange) {
+    for part in ListPart::overlapping(range).filter(|part| part.is_within(range)) {
+        let list = values.remove(&part.key()).unwrap();
+        let is_length = |key: Key| part.range().contains(key) && matches!(key.kind(), Ok(KeyKind::StripeSize { .. }));
+        let lengths = values.iter().filter(|(key, _)| is_length(**key));
+        let lengths = lengths.map(|(key, value)| (*key, StripeSize::from_bytes(value).unwrap()));
+        assert_eq!(Some(lengths.collect()), listed_lengths(&list));
+    }
 }
 
 /// Compares the files that a cold start would make from the metadata with those of the server.
@@ -315,6 +339,7 @@ fn late_import_removes_nothing_of_the_faster_one() {
             shards: 2,
             striping: Striping::DEFAULT,
             layer_bytes_target: import::LAYER_BYTES_TARGET,
+            length_lists_from_bytes: import::LISTS_FROM_BYTES,
             scratch: elsewhere,
         };
         import::run(&import, &storage, &Silent).unwrap();
@@ -352,6 +377,7 @@ fn first_of_two_imports_creates_the_lakebase() {
             shards: 2,
             striping: Striping::DEFAULT,
             layer_bytes_target: import::LAYER_BYTES_TARGET,
+            length_lists_from_bytes: import::LISTS_FROM_BYTES,
             scratch: elsewhere,
         };
         import::run(&import, &storage, &Silent).unwrap();

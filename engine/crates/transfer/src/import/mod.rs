@@ -26,6 +26,7 @@ use remote_storage::{
     CLUSTER_VERSION, ClaimNonce, ClusterDescription, ClusterError, RemoteStorage, ShardError, ShardOwner, ShardRange,
     ShardStore, StorageError, block_on,
 };
+pub use shard::LISTS_FROM_BYTES;
 
 pub use self::{
     changes::Changes,
@@ -35,13 +36,13 @@ pub use self::{
 use self::{
     layer_files::{LayerFiles, LayerOnDisk},
     metadata_values::{slru_pages, small_values},
-    stripe::{Stripe, stripes_of},
+    stripe::{Stripe, length_lists, stripes_of},
 };
 use crate::{
     page::{PageError, PageRules},
     pgdata::{PgData, PgDataError},
     progress::Progress,
-    relations::{BLOCK_BYTES, ForkFiles},
+    relations::BLOCK_BYTES,
     scratch::{Scratch, ScratchError},
 };
 
@@ -62,6 +63,8 @@ pub struct Import {
     pub striping: Striping,
     /// The size at which a layer ends: [`LAYER_BYTES_TARGET`].
     pub layer_bytes_target: u64,
+    /// From this size on a shard gets lists of lengths: [`LISTS_FROM_BYTES`]. Without them its first start reads every index.
+    pub length_lists_from_bytes: u64,
     /// Directory for layers that are not uploaded yet: at most three.
     pub scratch: PathBuf,
 }
@@ -174,6 +177,14 @@ pub fn run_with(
 /// Receives the values of a shard, in the order of their keys.
 type PutValue<'a> = &'a mut dyn FnMut(Key, &[u8]) -> Result<(), ImportError>;
 
+/// What a shard gets.
+struct Contents {
+    shard: ShardId,
+    range: HashRange,
+    stripes: Vec<Stripe>,
+    has_length_lists: bool,
+}
+
 struct Importer<'a> {
     import: &'a Import,
     storage: &'a RemoteStorage,
@@ -208,11 +219,15 @@ impl Importer<'_> {
             let (shard, range) = (ShardId(index), HashRange::even_part(index, self.import.shards));
             let store = ShardStore::new(self.storage.clone(), self.import.log, shard);
             let owner = block_on(store.claim_as(GENERATION, self.nonce))?;
-            let (layers, pages) = self.shard(shard, range, &forks, source, &owner)?;
+            let stripes = stripes_of(&forks, self.import.striping, range);
+            let bytes = shard::weight_bytes(stripes.iter().map(|stripe| stripe.blocks));
+            let contents =
+                Contents { shard, range, stripes, has_length_lists: bytes >= self.import.length_lists_from_bytes };
+            let (layers, pages) = self.shard(&contents, source, &owner)?;
             imported.pages += pages;
             imported.layers += layers.len() as u64;
             imported.layer_bytes += layers.iter().map(|layer| layer.file_bytes).sum::<u64>();
-            block_on(owner.put_manifest(&self.manifest(shard, range, layers)))?;
+            block_on(owner.put_manifest(&self.manifest(&contents, layers)))?;
         }
         if self.progress.is_interrupted() {
             return Err(ImportError::Interrupted);
@@ -245,7 +260,8 @@ impl Importer<'_> {
         }
     }
 
-    fn manifest(&self, shard: ShardId, range: HashRange, layers: Vec<LayerDescription>) -> Manifest {
+    fn manifest(&self, contents: &Contents, layers: Vec<LayerDescription>) -> Manifest {
+        let Contents { shard, range, has_length_lists, .. } = *contents;
         let Import { pgdata, log, striping, .. } = self.import;
         let control = &pgdata.control;
         let start = pgdata.log_start();
@@ -271,7 +287,7 @@ impl Importer<'_> {
             next_layer: layers.iter().map(|layer| layer.id.number).max().unwrap_or(0) + 1,
             map_version: 0,
             knows_branches: false,
-            has_length_lists: false,
+            has_length_lists,
             layers,
         }
     }
@@ -279,16 +295,14 @@ impl Importer<'_> {
     /// Writes and uploads all layers of a shard. Returns them, and the number of their pages.
     fn shard(
         &self,
-        shard: ShardId,
-        range: HashRange,
-        forks: &[ForkFiles],
+        contents: &Contents,
         source: &mut dyn RelationSource,
         owner: &ShardOwner,
     ) -> Result<(Vec<LayerDescription>, u64), ImportError> {
         let (send, receive) = mpsc::sync_channel::<LayerOnDisk>(WAITING_LAYERS_MAX);
         thread::scope(|scope| {
             let uploads = scope.spawn(move || upload(owner, &receive));
-            let written = self.write_layers(shard, range, forks, source, send);
+            let written = self.write_layers(contents, source, send);
             let uploaded = uploads.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             // If an upload fails, the writing side only sees a closed channel. Return the error of the upload, which is the
             // cause.
@@ -299,13 +313,12 @@ impl Importer<'_> {
 
     fn write_layers(
         &self,
-        shard: ShardId,
-        range: HashRange,
-        forks: &[ForkFiles],
+        contents: &Contents,
         source: &mut dyn RelationSource,
         finished: mpsc::SyncSender<LayerOnDisk>,
     ) -> Result<u64, ImportError> {
         let Import { pgdata, log, striping, .. } = self.import;
+        let Contents { shard, range, ref stripes, has_length_lists } = *contents;
         let identity = LayerIdentity {
             cluster: log.cluster,
             id: LayerId { branch: log.branch, shard, generation: GENERATION, number: 1 },
@@ -313,7 +326,7 @@ impl Importer<'_> {
         };
         let split = Split::uncut(range.keys(), self.import.layer_bytes_target);
         let mut layers = LayerFiles::new(self.scratch, identity, split, pgdata.log_start());
-        let mut put = |key: Key, value: &[u8]| -> Result<(), ImportError> {
+        let mut write = |key: Key, value: &[u8]| -> Result<(), ImportError> {
             if self.progress.is_interrupted() {
                 return Err(ImportError::Interrupted);
             }
@@ -322,13 +335,23 @@ impl Importer<'_> {
                 None => Ok(()),
             }
         };
+        let lists = if has_length_lists { length_lists(stripes, *striping, range) } else { Vec::new() };
+        let mut lists = lists.into_iter().peekable();
+        // The keys of the lists lie between the others.
+        let mut put = |key: Key, value: &[u8]| {
+            while let Some((key, list)) = lists.next_if(|(list_key, _)| *list_key < key) {
+                write(key, &list)?;
+            }
+            write(key, value)
+        };
         if range.begin == 0 {
             for (key, value) in small_values(pgdata, Some(pgdata.settings))? {
                 put(key, &value)?;
             }
             slru_pages(pgdata, &mut put)?;
         }
-        let pages = self.relations(range, forks, source, &mut put)?;
+        let pages = self.relations(stripes, source, &mut put)?;
+        lists.try_for_each(|(key, list)| write(key, &list))?;
         for layer in layers.finish()? {
             finished.send(layer).map_err(|_| ImportError::Interrupted)?;
         }
@@ -338,21 +361,19 @@ impl Importer<'_> {
     /// Adds the lengths and pages of a shard's stripes. Returns the number of pages.
     fn relations(
         &self,
-        range: HashRange,
-        forks: &[ForkFiles],
+        stripes: &[Stripe],
         source: &mut dyn RelationSource,
         put: PutValue<'_>,
     ) -> Result<u64, ImportError> {
         let Import { pgdata, striping, .. } = self.import;
         let rules = PageRules { has_checksums: pgdata.has_checksums(), end_bound: pgdata.end_bound() };
         let mut pages = 0;
-        let stripes = stripes_of(forks, *striping, range);
         let longest = stripes.iter().map(|stripe| stripe.blocks).max().unwrap_or(0);
         let mut room = vec![0; longest as usize * BLOCK_BYTES];
         for of_hash in stripes.chunk_by(|a, b| a.hash == b.hash) {
             for stripe in of_hash {
-                let key = striping.stripe_size(stripe.files.relation, stripe.files.fork, stripe.number);
-                put(key, &shard::StripeSize { length: stripe.blocks, floor: Lsn::INVALID }.to_bytes())?;
+                let (key, size) = stripe.length(*striping);
+                put(key, &size.to_bytes())?;
             }
             for Stripe { files, first, blocks, .. } in of_hash {
                 let buffer = &mut room[..*blocks as usize * BLOCK_BYTES];

@@ -1,6 +1,8 @@
 //! Lists the stripes of a shard in the order of their keys. This allows to import a PGDATA in one pass with little memory.
 
-use layers::{HashRange, Striping, stripe_hash};
+use layers::{HashRange, Key, Striping, stripe_hash};
+use pgtypes::Lsn;
+use shard::{ListPart, StripeSize, begin_lists};
 
 use crate::relations::ForkFiles;
 
@@ -17,6 +19,22 @@ pub(crate) struct Stripe {
     pub(crate) first: u32,
     /// Number of blocks. 0 only for the single stripe of an empty fork.
     pub(crate) blocks: u32,
+}
+
+impl Stripe {
+    /// The key and the value of the stripe's length.
+    pub(crate) fn length(&self, striping: Striping) -> (Key, StripeSize) {
+        let key = striping.stripe_size(self.files.relation, self.files.fork, self.number);
+        (key, StripeSize { length: self.blocks, floor: Lsn::INVALID })
+    }
+}
+
+/// The lists of lengths of a shard with these stripes, in the order of their keys.
+pub(crate) fn length_lists(stripes: &[Stripe], striping: Striping, range: HashRange) -> Vec<(Key, Vec<u8>)> {
+    let parts: Vec<ListPart> = ListPart::overlapping(range).filter(|part| part.is_within(range)).collect();
+    let (lengths, mut lists) = (stripes.iter().map(|stripe| stripe.length(striping)), Vec::new());
+    begin_lists(&parts, lengths, Lsn::INVALID, &mut |key, _, _, list| lists.push((key, list)));
+    lists
 }
 
 /// All stripes of a shard, sorted. Each takes about 50 bytes, for 16 MiB of pages. Stripes with the same hash are adjacent.
@@ -38,7 +56,6 @@ pub(crate) fn stripes_of(forks: &[ForkFiles], striping: Striping, range: HashRan
 
 #[cfg(test)]
 mod tests {
-    use layers::Key;
     use wal::{Fork, RelFileLocator};
 
     use super::*;
