@@ -27,7 +27,6 @@ use crate::{
     scratch::{self, ScratchRequest},
     served_page::finish_page,
     server::{ANSWERS_BYTES_MAX, Session, check_term},
-    state::KeyClass,
     working::Working,
 };
 
@@ -379,7 +378,7 @@ async fn metadata(owner: &Owner, session: &Session, request: GetMetadata) -> Res
     let _working = Working::begin(owner, session, PageMessage::MetadataPart(empty));
     // Files that wait for a position are newer than those in layers.
     let newer = if lsn >= owner.positions.ingested() { owner.intake.waiting_advisories() } else { BTreeMap::new() };
-    let mut keys = owner.lookup.keys_at(lsn, KeyClass::Metadata, false).await.map_err(|fault| failure_of(&fault))?;
+    let mut keys = owner.lookup.metadata_keys_at(lsn, false).await.map_err(|fault| failure_of(&fault))?;
     let slrus = owner.lookup.slru_pages_at(lsn).await.map_err(|fault| failure_of(&fault))?;
     // An empty list is sent, too: by the lists a reader knows that it may ask for single pages.
     let lists: BTreeMap<Key, Vec<u8>> = match request.slrus {

@@ -26,7 +26,7 @@ use crate::{
     process::Process,
     read::{INDEXES_AT_A_TIME, ReadFault},
     start_error::StartError,
-    state::{KeyClass, State},
+    state::State,
 };
 
 /// Number of lengths and metadata values that are loaded at once.
@@ -293,17 +293,12 @@ async fn load_ingest(owner: &Owner, mut spare_blocks: u64) -> Result<(), StartEr
             .load(key, &size.to_bytes())
             .map_err(|error| unreadable(ReadFault::Internal(error.to_string())))?;
     }
-    for wanted in [KeyClass::StripeSizes, KeyClass::Metadata] {
-        if wanted == KeyClass::Metadata && owner.range().begin != 0 {
-            continue;
-        }
-        let keys = match wanted {
-            KeyClass::StripeSizes => {
-                until_read(owner, || owner.lookup.length_keys_in(&listed.unlisted, lsn, true)).await?
-            }
-            _ => until_read(owner, || owner.lookup.keys_at(lsn, wanted, true)).await?,
-        };
-        let keys = keys.unwrap_or_default();
+    let lengths = until_read(owner, || owner.lookup.length_keys_in(&listed.unlisted, lsn, true)).await?;
+    let metadata = match owner.range().begin {
+        0 => until_read(owner, || owner.lookup.metadata_keys_at(lsn, true)).await?,
+        _ => Ok(Vec::new()),
+    };
+    for keys in [lengths.unwrap_or_default(), metadata.unwrap_or_default()] {
         // Ingest does not look at advisory files, and there is a free-space map for each table.
         let is_needed =
             |key: &&layers::Key| !matches!(key.kind(), Ok(KeyKind::Metadata(layers::Metadata::Advisory(_))));

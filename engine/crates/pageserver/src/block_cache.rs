@@ -78,6 +78,17 @@ impl BlockCache {
         self.bytes.set(total);
     }
 
+    /// Removes the blocks of the layers for which `is_kept` is false. Passes over all blocks.
+    pub fn retain(&self, is_kept: impl Fn(LayerId) -> bool) {
+        let mut blocks = self.blocks.borrow_mut();
+        let removed = blocks.extract_if(|(layer, _), _| !is_kept(*layer));
+        let removed_bytes: usize = removed.map(|(_, cached)| cached.block.len()).sum();
+        if removed_bytes > 0 {
+            self.bytes.update(|bytes| bytes - removed_bytes);
+            self.order.borrow_mut().retain(|place| blocks.contains_key(place));
+        }
+    }
+
     /// Removes all blocks.
     pub fn clear(&self) {
         self.blocks.take();
@@ -102,6 +113,20 @@ mod tests {
         assert!(cache.get(layer, 99).is_some() && cache.get(layer, 50).is_none());
         cache.put(layer, 200, Rc::new(vec![0; 500]));
         assert!(cache.get(layer, 200).is_none(), "half of the cache for one block");
+    }
+
+    /// Regression: the blocks of replaced layers stayed, so the page server of a tiny database grew for years, up to the cache's limit.
+    #[test]
+    fn blocks_of_removed_layers_leave_the_cache() {
+        let [old, new] = [1, 2].map(|number| LayerId { number, ..LayerId::default() });
+        let cache = BlockCache::new(1000);
+        cache.put(old, 0, Rc::new(vec![0; 100]));
+        cache.put(new, 0, Rc::new(vec![0; 70]));
+
+        cache.retain(|layer| layer == new);
+
+        assert_eq!((70, 1), (cache.bytes.get(), cache.order.borrow().len()));
+        assert_eq!([false, true], [old, new].map(|layer| cache.get(layer, 0).is_some()));
     }
 
     /// Regression: once in each turn of the cache, a scan lost all blocks that were loaded ahead, and read them one by one.

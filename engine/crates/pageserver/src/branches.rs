@@ -22,7 +22,7 @@ use shardstore::{Branch, BranchList, BranchStep, BranchStepError, Branching, Bra
 
 use crate::{
     answer::until_ingested_within, branch_routes::NewBranch, bridge, layer_files::LayerFault, owner::Owner,
-    read::ReadFault, state::KeyClass,
+    read::ReadFault,
 };
 
 /// Longest wait for WAL, for a flush, and for the manifests of other shards. After it the caller is told to ask again.
@@ -276,7 +276,7 @@ impl Owner {
         }
         values.extend(bridge::first_values(branch, &self.counters_at(branch.lsn).await?, template));
         // The parent's logical slots need WAL that the branch's log does not have.
-        let keys = self.lookup.keys_at(branch.lsn, KeyClass::Metadata, false).await.map_err(unreadable)?;
+        let keys = self.lookup.metadata_keys_at(branch.lsn, false).await.map_err(unreadable)?;
         let slots = keys.into_iter().filter(|key| matches!(key.kind(), Ok(KeyKind::Metadata(Metadata::Slot(_)))));
         let slots = self.lookup.values_of(&slots.collect::<Vec<_>>(), branch.lsn).await.map_err(unreadable)?;
         values.extend(slots.into_iter().map(|(key, _)| (key, Vec::new())));

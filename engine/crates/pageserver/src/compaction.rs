@@ -326,6 +326,7 @@ impl Owner {
         for layer in &gone {
             self.files.remove(*layer);
         }
+        self.files.forget_removed_blocks();
         self.files.trim();
         if !self.storage.commit(Change::Compacted { edit, horizon: self.horizon() }).await {
             return false;

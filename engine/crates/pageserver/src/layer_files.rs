@@ -92,6 +92,8 @@ pub struct LayerFiles {
     limit: u64,
     kept_free: u64,
     entries: RefCell<QuickMap<LayerId, Entry>>,
+    /// Bytes of all layers, and of those with a local file.
+    all_bytes: Cell<u64>,
     local_bytes: Cell<u64>,
     /// Room for files that are being fetched or written.
     reserved_bytes: Cell<u64>,
@@ -115,6 +117,7 @@ impl LayerFiles {
             limit: room::limit_of(bounds.local_bytes),
             kept_free: bounds.kept_free,
             entries: RefCell::default(),
+            all_bytes: Cell::new(0),
             local_bytes: Cell::new(0),
             reserved_bytes: Cell::new(0),
             clock: Cell::new(0),
@@ -143,7 +146,8 @@ impl LayerFiles {
 
     fn add(&self, layer: &LayerDescription, is_local: bool, is_uploaded: bool) {
         let entry = Entry { bytes: layer.file_bytes, is_local, is_uploaded, used: self.tick(), ..Entry::default() };
-        self.entries.borrow_mut().insert(layer.id, entry);
+        let replaced = self.entries.borrow_mut().insert(layer.id, entry);
+        self.all_bytes.update(|bytes| bytes + layer.file_bytes - replaced.map_or(0, |entry| entry.bytes));
         if is_local {
             self.count_local(layer.file_bytes as i64);
         }
@@ -160,6 +164,7 @@ impl LayerFiles {
     /// Removes a layer and its local file.
     pub fn remove(&self, layer: LayerId) {
         let entry = self.entries.borrow_mut().remove(&layer);
+        self.all_bytes.update(|bytes| bytes - entry.as_ref().map_or(0, |entry| entry.bytes));
         if entry.is_some_and(|entry| entry.is_local) {
             self.remove_file(layer);
         }
@@ -291,6 +296,12 @@ impl LayerFiles {
     /// Removes all unpacked blocks from memory.
     pub fn forget_blocks(&self) {
         self.blocks.clear();
+    }
+
+    /// Removes the unpacked blocks of removed layers from memory. Call it once after many removals.
+    pub fn forget_removed_blocks(&self) {
+        let entries = self.entries.borrow();
+        self.blocks.retain(|layer| entries.contains_key(&layer));
     }
 
     /// Block `number` of a layer, unpacked; `None` if it is not in memory.
@@ -602,6 +613,26 @@ mod tests {
         drop(reservation);
         assert_eq!(on_disk(layers[0].file_bytes), files.taken_bytes());
         std::fs::remove_dir_all(&root).unwrap();
+    }
+
+    /// Regression: each branch of a terabyte filled its cache with the layers of which its start had read one block.
+    #[test]
+    fn one_miss_fetches_a_file_only_if_the_shard_is_not_much_larger_than_its_cache() {
+        const LIMIT: u64 = 1 << 20;
+        let layer = layer_of(1, 7).file.description;
+        for (other_bytes, fetches) in [(LIMIT, 1), (100 * LIMIT, 0)] {
+            let (root, files) = files_in("one-miss", LIMIT);
+            files.add_uploaded(&layer, false);
+            let other = LayerDescription { file_bytes: other_bytes, ..layer_of(2, 7).file.description };
+            files.add_uploaded(&other, false);
+
+            driver::run_core(async {
+                files.count_miss(layer.id);
+                assert_eq!(fetches, files.fetches.get());
+            })
+            .unwrap();
+            std::fs::remove_dir_all(&root).unwrap();
+        }
     }
 
     #[test]

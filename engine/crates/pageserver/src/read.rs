@@ -48,6 +48,10 @@ const SHARERS_MIN: usize = 16;
 /// Number of indexes that are loaded at once. All together may exceed their memory.
 pub const INDEXES_AT_A_TIME: usize = 16;
 
+/// Number of reads of lists and catalogs that a start has in flight. Each may need an index, with two requests at once, and object
+/// storage takes 64. `index_room` bounds their memory.
+pub const START_READS_AT_A_TIME: usize = 32;
+
 /// Reads may load and hold indexes for one part in this many of `index_cache_bytes`, beside those in the table.
 const INDEX_SHARE_OF_LOADS: u64 = 4;
 /// Memory for each value of a layer while its index is loaded: up to 26 bytes as read, joined and decoded.
@@ -457,17 +461,14 @@ impl Lookup {
         metrics.values_applied.observe(found.value_count() as f64);
     }
 
-    /// All keys of a kind that have values at `lsn`, including `Absent` ones. Skips layers whose indexes are lost if
+    /// All keys of metadata that have values at `lsn`, including `Absent` ones. Skips layers whose indexes are lost if
     /// `lost_left_out` is set.
     ///
     /// # Errors
     /// [`ReadFault`].
-    pub async fn keys_at(&self, lsn: Lsn, wanted: KeyClass, lost_left_out: bool) -> Result<Vec<Key>, ReadFault> {
-        let keys = match wanted {
-            KeyClass::StripeSizes | KeyClass::Notes => self.process.config.range().keys(),
-            KeyClass::Metadata => KeyRange { begin: Key::MIN, end: KeyRange::slrus().begin },
-        };
-        self.keys_in(keys, lsn, wanted, lost_left_out).await
+    pub async fn metadata_keys_at(&self, lsn: Lsn, lost_left_out: bool) -> Result<Vec<Key>, ReadFault> {
+        let keys = KeyRange { begin: Key::MIN, end: KeyRange::slrus().begin };
+        self.keys_in(keys, lsn, KeyClass::Metadata, lost_left_out).await
     }
 
     async fn keys_in(

@@ -8,7 +8,7 @@ use layers::{HEADER_BYTES, Key, LayerDescription, LayerId};
 use pgformat::PAGE_BYTES;
 use shardstore::Standing;
 
-use crate::{layer_files::LayerFault, owner::Owner, read::INDEXES_AT_A_TIME};
+use crate::{layer_files::LayerFault, owner::Owner, read::START_READS_AT_A_TIME};
 
 /// Object storage that answers a short read within this time is about as quick as a disk: nothing is fetched ahead.
 const QUICK: Duration = Duration::from_millis(5);
@@ -141,7 +141,7 @@ async fn fetch_catalogs(owner: &Owner) {
             tracing::debug!(%fault, "a catalog was not fetched");
         }
     };
-    futures_util::stream::iter(wanted).for_each_concurrent(INDEXES_AT_A_TIME, fetch).await;
+    futures_util::stream::iter(wanted).for_each_concurrent(START_READS_AT_A_TIME, fetch).await;
 }
 
 /// Loads the indexes of the branch's own layers, newest first, as many as fit into their memory. Lost layers show in the status.

@@ -1,7 +1,8 @@
 //! Fetches whole layer files from object storage, and decides which ones are worth it.
 //!
 //! A file is some ten thousand times larger than the block that a read needs. While the cache has room, one miss is reason enough
-//! to fetch it. In a full cache it has to be read more often than the files that it displaces, and reads have to pay for it.
+//! to fetch it. In a full cache it has to be read more often than the files that it displaces, and reads have to pay for it. A cache
+//! that can hold only a small part of the shard always counts as full.
 
 use std::{rc::Rc, time::Duration};
 
@@ -27,6 +28,9 @@ const FIRST_AT_A_TIME: usize = 8;
 /// In a full cache, a file displaces others only if none of them was read during this many of its misses. If all files are read
 /// equally often, that practically never happens.
 const MISSES_MIN: u32 = 16;
+
+/// A cache counts as full if the layers have more than this many times its size: any one of them is unlikely to be read again.
+const LAYERS_FACTOR_MAX: u64 = 8;
 
 /// One part in this many of a full cache may be fetched before reads have paid for it, so that a new hot file comes at once.
 const ADVANCE_SHARE: u64 = 4;
@@ -102,7 +106,7 @@ impl LayerFiles {
         };
         let may_begin =
             bytes <= self.limit / 2 && (bytes <= SMALL_BYTES || !is_put_off) && self.fetches.get() < FETCHES_MAX;
-        let has_room = may_begin && self.has_room(bytes);
+        let has_room = may_begin && self.all_bytes.get() / LAYERS_FACTOR_MAX <= self.limit && self.has_room(bytes);
         if !may_begin || !(has_room || self.admit_to_full_cache(layer, bytes)) {
             return;
         }

@@ -6,7 +6,7 @@ use layers::{Key, KeyRange};
 use pgtypes::Lsn;
 use shard::{ListPart, Rebuilt, StripeSize, listed_lengths};
 
-use super::{INDEXES_AT_A_TIME, Lookup, ReadFault};
+use super::{Lookup, ReadFault, START_READS_AT_A_TIME};
 use crate::{layer_files::LayerFault, state::KeyClass};
 
 /// What the lists say as of a position.
@@ -52,7 +52,7 @@ impl Lookup {
             }
         };
         let reads = futures_util::stream::iter(ListPart::overlapping(range).map(read));
-        let lists: Vec<_> = reads.buffered(INDEXES_AT_A_TIME).try_collect().await?;
+        let lists: Vec<_> = reads.buffered(START_READS_AT_A_TIME).try_collect().await?;
         let mut listed = Listed::default();
         for (part, list) in ListPart::overlapping(range).zip(lists) {
             let keys = part.range().keys().intersection(&range.keys());
@@ -68,7 +68,7 @@ impl Lookup {
         Ok(listed)
     }
 
-    /// The keys of the lengths within `ranges`, as [`Lookup::keys_at`] finds them.
+    /// The keys of the lengths within `ranges`, including `Absent` ones. Skips layers whose indexes are lost if `lost_left_out` is set.
     ///
     /// # Errors
     /// [`ReadFault`].
