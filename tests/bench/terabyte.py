@@ -189,7 +189,7 @@ def _running(store: Store, *, has_backup: bool) -> Generator[tuple[LargeLakebase
         with peaks(lakebase) as used:
             with steps.timed("start"):
                 lakebase.up(f"--timeout={STEP_SECONDS}", timeout_seconds=2 * STEP_SECONDS)
-            # The first start has read every index. Later ones have the lists of lengths, which are in the first new layer.
+            # A store that was kept from an import without lists of lengths gets them with its first new layer.
             large.flush()
             with lakebase.connect() as connection:
                 size = number(connection, "select pg_database_size('app')")

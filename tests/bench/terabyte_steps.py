@@ -89,8 +89,8 @@ class Steps:
                 before = large.of_page_servers("remote_reads_total")
                 with self.timed("read", is_printed=False):
                     check_rows(connection, [place], large.added)
-                # Some layers are on the page servers' disks.
-                if large.of_page_servers("remote_reads_total") == before:
+                # Half of the smaller store is on its page servers' disks. A read is cold if the key's leaf and the row were not.
+                if large.of_page_servers("remote_reads_total") < before + 2:
                     self.samples["read"].pop()
         with psycopg.connect(self._lakebase.direct(large.replica()), autocommit=True) as connection:
             for place in places:
@@ -277,11 +277,12 @@ STEPS: dict[str, Callable[[Steps], None]] = {
     "scatter": Steps.scatter,
     "read": Steps.read,
     "tpcb": Steps.tpcb,
-    "replica": Steps.replica,
-    "failover": Steps.failover,
     "wake": Steps.wake,
     "branch": Steps.branch,
     "at": Steps.at,
+    "replica": Steps.replica,
+    # After a failover the agent analyzes each table, which takes minutes for a cold one, and keeps the lakebase awake.
+    "failover": Steps.failover,
     "page-server": Steps.page_server,
     "backup": Steps.backup,
     "verification": Steps.verification,
