@@ -37,6 +37,8 @@ do $$ begin
   end loop;
 end $$
 """
+# A commit waits for the safekeepers only if its transaction has written WAL.
+_COMMIT = "select pg_logical_emit_message(true, 'bench', '')"
 _COUNTED = "select count(*) from pg_class where relname ~ '^t[0-9]+$' and pg_stat_get_tuples_inserted(oid) = 1"
 
 
@@ -139,7 +141,7 @@ def _fail_over(lakebase: LocalLakebase, source: Source) -> float:
     hold(5.5)
     before = lakebase.wait_ready(LIMIT_SECONDS).primary
     lakebase.kill(before)
-    seconds = time_of_first_write(dsn, "select pg_current_xact_id()", LIMIT_SECONDS)
+    seconds = time_of_first_write(dsn, _COMMIT, LIMIT_SECONDS)
     status = lakebase.wait_status("another primary", lambda it: it.primary not in ("", before), LIMIT_SECONDS)
     _check(lakebase, status.primary, source)
     print(f"  failover: {seconds:.2f} s", flush=True)

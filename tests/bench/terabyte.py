@@ -28,7 +28,7 @@ from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.resources.disk_budgets import disk_budgets
 from lakebase_testing.environment import Unavailable, environment, scratch
 from lakebase_testing.examples import example_manifest
-from lakebase_testing.generated import Store
+from lakebase_testing.generated import PAGE_BYTES, TABLES, Store
 from lakebase_testing.large_lakebase import LargeLakebase
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number
@@ -41,7 +41,8 @@ HOT_SCALE = 68
 S3_LATENCY_SECONDS = 0.03
 # The example's caches would not fit on one disk, and its buffers not twice into one machine.
 COMPUTE_CACHE, PAGE_SERVER_CACHE, SHARED_BUFFERS = "2Gi", "512Mi", "1536MB"
-COLD_STEPS, COLD_CACHE = ("scatter", "read"), "64Mi"
+COLD_CACHE_MIB = 64
+COLD_STEPS, COLD_CACHE = ("scatter", "read"), f"{COLD_CACHE_MIB}Mi"
 """In these first steps the page servers' disks are so small that the smaller lakebase reads from object storage, too."""
 BACKUP_STEPS = {"backup", "verification", "restore", "promotion"}
 _STORE_GB_PER_GB, _ROOM_BESIDES_GB = 0.018, 12
@@ -84,7 +85,7 @@ def measure() -> Iterator[Row]:
                 known: set[str] = set()
                 for name in (it for it in STEPS if it in names):
                     print(f"  {gb} GB: {name}", flush=True)
-                    if problem := _attempt(partial(_step, name, large, steps)):
+                    if problem := _attempt(partial(_step, name, large, steps, used)):
                         failures.append(f"{name} at {gb} GB: {problem}")
                     new = {it: some for it, some in steps.samples.items() if some and it not in known}
                     known |= new.keys()
@@ -98,10 +99,11 @@ def measure() -> Iterator[Row]:
     assert not failures, "; ".join(failures)
 
 
-def _step(name: str, large: LargeLakebase, steps: Steps) -> None:
+def _step(name: str, large: LargeLakebase, steps: Steps, used: Counter[tuple[str, str]]) -> None:
     lakebase = large.lakebase
     declared = cast("dict[str, Any]", lakebase.manifest)["spec"]["pageServers"]
     if name not in COLD_STEPS and declared["cache"]["size"] == COLD_CACHE:
+        used["disk", "cold page-server"] = used.pop(("disk", "page-server"))
         lakebase.declare(pageServers=declared | {"cache": {"size": PAGE_SERVER_CACHE}})
     steps.settle()
     STEPS[name](steps)
@@ -157,10 +159,13 @@ def _peak_rows(gb: int, used: Mapping[tuple[str, str], int], spec: ClusterSpec) 
         ("disk", "page-server"): spec.page_servers.cache.size,
         ("disk", "safekeeper"): spec.safekeepers.storage.size,
     }
+    if ("disk", "cold page-server") in used:
+        declared["disk", "cold page-server"] = COLD_CACHE_MIB << 20
     for (kind, role), limit in declared.items():
         assert limit, f"the example declares no {kind} for a {role}"
+        assert used[kind, role], f"the {kind} of a {role} was never seen"
         what = f"peak {kind} of a {role.replace('-', ' ')}, {gb:,} GB ÷ what it declares"
-        yield compare(f"terabyte-{kind}-{role}", what, "MiB", [(max(1, used[kind, role]), limit >> 20)], 1, "lower")
+        yield compare(f"terabyte-{kind}-{role}".replace(" ", "-"), what, "MiB", [(used[kind, role], limit >> 20)], 1, "lower")
     yield fact("terabyte-memory-agent", f"peak memory of a compute's agent, {gb:,} GB", "MiB", used["memory", "agent"])
 
 
@@ -193,6 +198,7 @@ def _running(store: Store, *, has_backup: bool) -> Generator[tuple[LargeLakebase
             large.flush()
             with lakebase.connect() as connection:
                 size = number(connection, "select pg_database_size('app')")
+            assert size >= TABLES * store.rows * PAGE_BYTES, f"the database has only {size:,} bytes"
             print(f"  pg_database_size: {size:,}, in {large.of_page_servers('layers'):.0f} layers", flush=True)
             yield large, steps, used
         # The bucket is removed as a whole, which is much faster than `down --delete-data`.
@@ -228,6 +234,7 @@ def _store(stores: Path, gb: int) -> Store:
         if directory.exists():
             shutil.rmtree(directory)  # An interrupted import has left it.
         store = Store.generate(directory, gb << 10, SHARDS, pgbench_scale=HOT_SCALE)
+    assert TABLES * store.rows * PAGE_BYTES == gb << 30, f"{directory} has a store of another size"
     _tag(directory / "objects")
     return store
 

@@ -27,7 +27,7 @@ OWN, BACKUPS = "own", "backups"
 """Directories of the bucket."""
 _BLOCKS_OF_16_MIB = 2048
 _SCATTERED_LAYERS = 4
-_COLD_READS = 60
+_COLD_READS, _COLD_READS_MIN = 200, 10
 _TPCB = ("--no-vacuum", "--protocol=prepared", "--client=16", "--jobs=2")
 _TPCB_SECONDS = 10
 # A member that ends within 5 s of its start counts as crashing, and waits for its next start.
@@ -92,6 +92,7 @@ class Steps:
                 # Half of the smaller store is on its page servers' disks. A read is cold if the key's leaf and the row were not.
                 if large.of_page_servers("remote_reads_total") < before + 2:
                     self.samples["read"].pop()
+        assert len(self.samples["read"]) >= _COLD_READS_MIN, "too few reads were cold"
         with psycopg.connect(self._lakebase.direct(large.replica()), autocommit=True) as connection:
             for place in places:
                 with self.timed("read-again", is_printed=False):

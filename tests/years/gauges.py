@@ -37,8 +37,8 @@ def measure(lakebase: LocalLakebase, backups: Path) -> dict[str, float]:
         gauges[f"descriptors of {label}"] = len(list(Path(f"/proc/{pid}/fd").iterdir()))
     ports = lakebase.directory.ports.all()
     for name, label in names.items():
-        if label in pids and (port := ports.get(METRICS if name == "operator" else f"{name} metrics")):
-            gauges[f"series of {label}"] = _series(port)
+        if label in pids and name != "forwarder":
+            gauges[f"series of {label}"] = _series(ports[METRICS if name == "operator" else f"{name} metrics"])
     return gauges | _files(lakebase.directory.root, "") | _files(backups, "backups")
 
 
