@@ -30,6 +30,8 @@ _SCATTERED_LAYERS = 4
 _COLD_READS, _COLD_READS_MIN = 200, 10
 _TPCB = ("--no-vacuum", "--protocol=prepared", "--client=16", "--jobs=2")
 _TPCB_SECONDS = 10
+# Less than the smaller lakebase has, so that both verifications should cost the same.
+_PROVE_BUDGET = "4Gi"
 # A member that ends within 5 s of its start counts as crashing, and waits for its next start.
 _SETTLED_SECONDS = 5.5
 _SETTLING_SECONDS_MAX = 30
@@ -250,7 +252,7 @@ class Steps:
         if self._lakebase.status().holds("Streaming"):
             return
         to = streaming_to(f"s3://{BUCKET}/{BACKUPS}", endpoint=self._relay.endpoint)
-        self._lakebase.change(backup=to | {"maxRateMib": 10_000})
+        self._lakebase.change(backup=to | {"maxRateMib": 10_000, "proveBudget": _PROVE_BUDGET})
         with self.timed("backup-of-all-steps"):
             self._lakebase.up()
             self._lakebase.wait_status("the stream", lambda status: status.holds("Streaming"), STEP_SECONDS)
