@@ -30,6 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a replica lets prefetches gather. Replay announces blocks one by one, many milliseconds ahead, and each would wake
 /// the agent and a page server. A read that a process waits for is sent without this delay.
 const PREFETCH_BATCH_DELAY: Duration = Duration::from_millis(1);
+/// How long the read of a block that page servers no longer have waits for the removal of its file, and how often it checks that.
+const REMOVAL_LIMIT: Duration = Duration::from_secs(3);
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a write that finds the disk full is repeated after an eviction.
 const FULL_DISK_ATTEMPTS: u32 = 3;
 
@@ -338,15 +341,36 @@ async fn fill_from_service(cache: &Rc<Cache>, shard: ShardId, requests: &[FillRe
     // The time in the queue counts, too: PostgreSQL waits for all of it.
     let deadline = began.after(cache.setup.limits.fill_timeout);
     let Err(error) = fetch(cache, shard, requests, deadline).await else { return };
-    if !is_of_one_page(&error) || requests.len() == 1 {
+    if !is_of_one_page(&error) {
         return fail(cache, requests, &error, began);
+    }
+    let removed_by = driver::now().after(REMOVAL_LIMIT);
+    let fail_one = async |request: &FillRequest, error: PageError| {
+        let is_missing = matches!(error.cause, Cause::Server { code: PageErrorCode::NoSuchBlock, .. });
+        if !(is_missing && is_removed_by(cache, request, removed_by).await) {
+            fail(cache, std::slice::from_ref(request), &error, began);
+        }
+    };
+    if let [request] = requests {
+        return fail_one(request, error).await;
     }
     // Fetch the pages one by one, so that one bad page does not fail its neighbours.
     for request in requests {
         if let Err(error) = fetch(cache, shard, std::slice::from_ref(request), deadline).await {
-            fail(cache, std::slice::from_ref(request), &error, began);
+            fail_one(request, error).await;
         }
     }
+}
+
+/// Waits until PostgreSQL has removed the block, which ends its read. PostgreSQL logs a removal first, so page servers may know of
+/// it earlier, and `pg_basebackup` reads files without a lock.
+async fn is_removed_by(cache: &Cache, request: &FillRequest, deadline: Instant) -> bool {
+    while cache.setup.blocks.map().is_wanted(request) {
+        if driver::now() >= deadline || cache.sleep_or_end(REMOVAL_INTERVAL).await {
+            return false;
+        }
+    }
+    true
 }
 
 /// Fetches the pages, and writes them to the local file or hands a single one over in memory.

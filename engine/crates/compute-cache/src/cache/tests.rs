@@ -340,6 +340,22 @@ fn blocks_requested_together_share_a_request() {
     });
 }
 
+/// Regression: page servers had the truncation of `pg_xact` before its files were removed, and `pg_basebackup` failed on one.
+#[test]
+fn read_of_a_missing_block_fails_only_if_its_file_keeps_it() {
+    on_core(async {
+        let (server, address) = Server::start(|_| Say::Failed(PageErrorCode::NoSuchBlock));
+        let fixture = Fixture::new(&address, 4096, 0, Duration::from_secs(60));
+        let map = fixture.cache.setup.blocks.map();
+        fixture.request(4000, 4001);
+        wait_for("the request", || !server.asked.borrow().is_empty()).await;
+        driver::sleep(Duration::from_millis(100)).await;
+        map.truncate(fixture.file, 4000, &Futex);
+        assert_eq!(None, fixture.read(7).await);
+        assert_eq!(1, map.counters().failures);
+    });
+}
+
 fn hot(block: u32) -> BlockName {
     BlockName { database: KEY.database, relation: KEY.relation, fork: 0, block }
 }

@@ -29,7 +29,7 @@ const FIRST_AT_A_TIME: usize = 8;
 /// equally often, that practically never happens.
 const MISSES_MIN: u32 = 16;
 
-/// A cache counts as full if the layers have more than this many times its size: any one of them is unlikely to be read again.
+/// A cache counts as full if the layers, history included, have more than this many times its size: any one of them is unlikely to be read again.
 const LAYERS_FACTOR_MAX: u64 = 8;
 
 /// One part in this many of a full cache may be fetched before reads have paid for it, so that a new hot file comes at once.
