@@ -259,7 +259,7 @@ def test_verifications_with_a_budget_go_on_where_the_last_has_stopped(site: Site
     lines = {line for line in first.log_text().splitlines() if line.startswith("checked: ")}
     assert sum(line.startswith("checked: layer ") for line in lines) == len(site.copies())
 
-    second = site.verification("--budget=16KiB", f"--resume={resume}")
+    second = site.verification("--budget=16Ki", f"--resume={resume}")
     report = site.report(second)
 
     further = {line for line in second.log_text().splitlines() if re.match(r"checked: \w+\.", line)}
@@ -267,6 +267,7 @@ def test_verifications_with_a_budget_go_on_where_the_last_has_stopped(site: Site
     assert further.isdisjoint(lines)
     assert report["table_bytes"] in (8192, 16384)
     assert str(report["scope"]).startswith("0 new layers, ")
+    assert re.search(r"tables above the budget, .*, such as \w+\.\w+\.\w+", str(report["scope"]))
 
 
 def test_damage_in_an_older_backup_is_found(site: Site) -> None:

@@ -131,8 +131,11 @@ impl<'a> Databases<'a> {
         for (oid, name) in &self.all {
             let mut checks = checks_of(*oid, self.relations(name).context(about(name))?, proof.budget_bytes);
             scope.tables.of += checks.iter().filter_map(budgeted).map(|(_, bytes)| bytes).sum::<u64>();
-            let large = checks.iter().filter(|check| !check.extent.is_empty()).map(|check| check.relation.table);
-            scope.large_tables += large.collect::<BTreeSet<_>>().len() as u64;
+            let large = checks.iter().filter(|check| !check.extent.is_empty()).map(|check| &check.relation);
+            scope.large_tables += large.clone().map(|relation| relation.table).collect::<BTreeSet<_>>().len() as u64;
+            if let Some(relation) = large.min_by_key(|relation| relation.oid != relation.table) {
+                scope.large_table.get_or_insert_with(|| printable(&relation.name));
+            }
             let is_in_part = |table: u64| table < FIRST_USER_OID || proof.part.has(&format!("{oid}/{table}"));
             checks.retain(|check| is_in_part(check.relation.table));
             planned.push((name, checks));

@@ -20,6 +20,8 @@ pub struct Scope {
     pub(crate) tables: Share,
     /// Tables that are checked in pieces.
     pub(crate) large_tables: u64,
+    /// The name of one of them.
+    pub(crate) large_table: Option<String>,
     /// Length of the layers that were read.
     pub layer_bytes: u64,
     pub relations: u64,
@@ -50,9 +52,9 @@ impl Scope {
              and {checked:.1} of {of:.1} {unit} of tables and indexes",
             known.checked, known.of, older.checked, older.of
         );
-        if *large_tables > 0 {
+        if let Some(name) = &self.large_table {
             text.push_str("; tables above the budget, which are not compared with their indexes and TOAST data: ");
-            text.push_str(&large_tables.to_string());
+            text.push_str(&format!("{large_tables}, such as {name}"));
         }
         text
     }

@@ -37,7 +37,7 @@ pub(crate) enum Command {
     Outline(outline_command::Arguments),
     /// Remove what no kept backup needs; for backups that are made with --no-prune
     Prune(PruneArguments),
-    /// Read all of a backup, start a temporary PostgreSQL from it, and check its tables
+    /// Read the layers of a backup, start a temporary PostgreSQL from it, and check its tables
     Prove(prove_command::Arguments),
     /// Make a new lakebase of a backup, as `lakebase import` does of a PGDATA
     Restore(restore_command::Arguments),

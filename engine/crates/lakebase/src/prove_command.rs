@@ -72,7 +72,9 @@ impl std::str::FromStr for Budget {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Budget, Self::Err> {
-        member_files::parse_size(text).filter(|bytes| *bytes > 0).map(Budget).ok_or("expected a size such as 64GiB")
+        // A manifest writes the same budget as 64Gi.
+        let text = if text.ends_with('i') { format!("{text}B") } else { text.to_owned() };
+        member_files::parse_size(&text).filter(|bytes| *bytes > 0).map(Budget).ok_or("expected a size such as 64GiB")
     }
 }
 
