@@ -47,7 +47,7 @@ def test_default_has_a_replica_three_safekeepers_and_a_page_server(tmp_path: Pat
     spec = read_wish(Directory(tmp_path), None).manifest.spec
 
     assert (spec.compute.replicas, spec.safekeepers.count, spec.page_servers.shards) == (1, 3, None)
-    assert DEFAULT in (TOP / "docs/guides/local.md").read_text()
+    assert f"```{DEFAULT}```" in (TOP / "docs/guides/local.md").read_text()
 
 
 def test_object_storage_is_required_outside_of_up() -> None:

@@ -184,7 +184,7 @@ class PageServers(Model):
     number. Unset: a shard is split when it grows large, up to 64 shards.
     """
     autoscale: Autoscale | None = None
-    """Add page servers when they are busy or behind for minutes, and merge them after a day of being idle."""
+    """Add page servers when they grow too large, or are busy or behind for minutes, and merge them after a day of being idle."""
     cache: Volume = Volume(size=50 << 30)
     """Local disk of each page server. A volume can grow, but not shrink."""
     cache_on_node: Annotated[bool, Field(strict=True)] | None = Field(default=None, exclude_if=lambda it: it is None)
