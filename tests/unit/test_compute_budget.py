@@ -8,13 +8,7 @@ import pytest
 
 from lakebase_operator import naming
 from lakebase_operator.plan.model import Event, Result
-from lakebase_operator.platform.kubernetes.compute_budget import (
-    ALONE_SECONDS_MAX,
-    HOLD_SECONDS_MAX,
-    OVERLAP_SECONDS,
-    REFUSED_SECONDS,
-    ComputeBudget,
-)
+from lakebase_operator.platform.kubernetes.compute_budget import ALONE_SECONDS_MAX, REFUSED_SECONDS, ComputeBudget
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes import meta
@@ -26,13 +20,13 @@ BUDGETS = "/apis/policy/v1/namespaces/shop/poddisruptionbudgets"
 OURS = f"{BUDGETS}/demo-computes"
 
 
-def put_compute(store: ApiInMemory, name: str, *, is_ready: bool = True) -> None:
-    """Stores the pod of a compute."""
+def put_compute(store: ApiInMemory, name: str, *, is_ready: bool = True, node: str = "") -> None:
+    """Stores the pod of a compute, by default on a node of its own."""
     status = {"conditions": [{"type": "Ready", "status": str(is_ready)}]}
     named = meta.metadata(OWNER, name, role="compute", member=name)
     store.write(
         f"{SHOP}/pods/{name}",
-        {"kind": "Pod", "metadata": named, "spec": {"nodeName": f"node-of-{name}"}, "status": status},
+        {"kind": "Pod", "metadata": named, "spec": {"nodeName": node or f"node-of-{name}"}, "status": status},
     )
 
 
@@ -120,7 +114,7 @@ def test_one_compute_is_held_if_a_users_budget_would_let_all_go(
 ) -> None:
     """Regression: `maxUnavailable: 1` let a drain take both computes. Kubernetes counts only the replicas as expected."""
     for number in range(replicas + 1):
-        put_compute(store, f"demo-{number}")
+        put_compute(store, f"demo-{number}", node="shared")
     # In a budget for the whole namespace, the compute of another lakebase counts as one that stays.
     other = meta.metadata(meta.Owner("other", "shop", "o"), "other-0", role="compute", member="other-0")
     store.write(f"{SHOP}/pods/other-0", {"kind": "Pod", "metadata": other})
@@ -131,35 +125,39 @@ def test_one_compute_is_held_if_a_users_budget_would_let_all_go(
     assert held(store) == (["demo-0"] if is_held else [])
 
 
-def test_the_hold_moves_on_without_a_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise one node could never be drained. It leaves a cordoned node at once, and any node after a while."""
+def test_only_the_last_node_with_a_ready_compute_is_held(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: a compute was always held, so `kubectl drain` failed on its node although another could take over."""
     store, events = two_computes(tmp_path, monkeypatch), list[Event]()
     users_budget(store, "mine", {}, maxUnavailable=1)
-    first, second, both = ["demo-0"], ["demo-1"], ["demo-0", "demo-1"]
-    rounds: list[tuple[float, list[str], list[str]]] = [
-        (0, [], first),
-        (1, both, first),
-        (1, first, both),
-        (1, first, both),
-        (OVERLAP_SECONDS, first, second),
-        (1, [], second),
-        (HOLD_SECONDS_MAX, [], both),
-        (1, [], both),
-        (OVERLAP_SECONDS, [], first),
+    # The pause, the node of each ready compute, and the computes that are held then.
+    rounds: list[tuple[float, tuple[str, str], list[str]]] = [
+        (0, ("", "b"), []),
+        (1, ("a", "b"), []),
+        (1, ("", "b"), ["demo-1"]),
+        (1, ("b", "b"), ["demo-1"]),
+        (1, ("c", "b"), []),
+        (1, ("c", ""), ["demo-0"]),
+        (ALONE_SECONDS_MAX - 1, ("c", ""), ["demo-0"]),
+        (1, ("c", ""), []),
+        (1, ("c", ""), []),
     ]
 
     async def drain() -> None:
         async with scene(store, compute={"replicas": 1}) as found:
-            budget, now = ComputeBudget(found.platform.parts.writer), 0.0
+            writer, now = found.platform.parts.writer, 0.0
+            budget = ComputeBudget(writer)
             budget.record = events.append
-            for pause, on_cordoned, expected in rounds:
+            for pause, nodes, expected in rounds:
                 now += pause
-                await budget.keep(read_manifest(found.found).spec, now, [f"node-of-{it}" for it in on_cordoned])
+                for number, node in enumerate(nodes):
+                    put_compute(store, f"demo-{number}", is_ready=bool(node), node=node)
+                    writer.objects.put(store.objects[f"{SHOP}/pods/demo-{number}"])
+                await budget.keep(read_manifest(found.found).spec, now)
                 assert held(store) == expected, now
 
     asyncio.run(drain())
     assert [(it.reason, "mine" in it.message) for it in events] == [("BudgetUnsafe", True)]
-    assert not has_budget_after_round(store, compute={"replicas": 1}, paused=True), "nobody would move it"
+    assert not has_budget_after_round(store, compute={"replicas": 1}, paused=True), "nobody would replace a compute"
 
 
 def test_computes_have_a_budget_only_while_one_can_take_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -110,6 +110,26 @@ def test_lakebase_deleted_without_an_event_is_dropped() -> None:
     asyncio.run(vanish())
 
 
+def test_a_watch_that_reports_nothing_ends_the_operator() -> None:
+    """kopf looks for the kind once. If an API server that was just starting did not list it, the leader would idle for ever."""
+    store, path = ApiInMemory(), "/apis/lakebase.dev/v1alpha1/namespaces/shop/lakebaseclusters/demo"
+
+    async def miss() -> None:
+        async with looked_after(store.answer) as fleet:
+            late = store.write(path, lakebase("late"))
+            await fleet.forget_vanished()
+            await fleet.seen(late, False)
+            await fleet.forget_vanished()
+
+            store.remove(path)
+            store.write(path, lakebase("missed"))
+            await fleet.forget_vanished()
+            with pytest.raises(RuntimeError, match="has not reported"):
+                await fleet.forget_vanished()
+
+    asyncio.run(miss())
+
+
 def test_a_deleted_namespace_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: when a tenant's namespace had gone with the operator's rights in it, a new operator managed no lakebase."""
     monkeypatch.setenv("LAKEBASE_NAMESPACES", "gone,shop")
@@ -153,9 +173,9 @@ def test_kopf_does_not_kill_a_replica_that_has_stopped_it() -> None:
 
 
 def test_a_definition_that_is_installed_after_the_operator_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without its scans, kopf would never see a lakebase."""
+    """Without its scans, kopf would never see a lakebase. An API server that fails says nothing about the definition."""
     monkeypatch.setattr("lakebase_operator.handlers._RETRY_SECONDS", 0)
-    statuses = [404, 404, 200]
+    statuses = [503, 404, 429, 404, 200]
 
     async def answer(_: web.BaseRequest) -> web.StreamResponse:
         return web.json_response({"items": []}, status=statuses.pop(0))

@@ -44,7 +44,7 @@ from lakebase_operator.platform.kubernetes.settings import Settings, read_settin
 from lakebase_operator.platform.kubernetes.tenancy import report_strays
 from lakebase_operator.platform.kubernetes.turns import Turns
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, lakebase_of, metadata
-from lakebase_operator.platform.kubernetes.watchdog import guard
+from lakebase_operator.platform.kubernetes.watchdog import guard, stopping_within
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.measurements import Measurements, measure, read_port
 from lakebase_operator.platform.rounds import TimeShare
@@ -65,7 +65,7 @@ _log = logging.getLogger("lakebase.operator")
 # Timeout of kopf's requests; its default of five minutes would be an outage.
 _REQUEST_SECONDS = 10
 _RETRY_SECONDS = 3.0
-# Reconcilers stop within milliseconds. If one does not, the process ends, and Kubernetes restarts it.
+# Reconcilers stop within milliseconds, and kopf within seconds. If they do not, the process ends, and Kubernetes restarts it.
 _CLOSE_SECONDS = 30.0
 _VANISHED_SECONDS = 60.0
 # Ended reconcilers are full of cycles, and Python's own full collection may be hours away. One stops the loop, so it is rare.
@@ -101,12 +101,16 @@ class Fleet(Collector):
         # UIDs of lakebases deleted with `Retain`. Their removal note may still exist, if the policy changed just before the
         # deletion or while they were paused.
         self._retained: set[str] = set()
+        # UIDs of the lakebases that kopf has reported, and of those in the last list that it had not.
+        self._reported: set[str] = set()
+        self._unreported: set[str] = set()
 
     async def seen(self, found: Object, is_gone: bool) -> None:
         """Handles a watch event for a LakebaseCluster: starts, notifies or stops its reconciler."""
         meta = metadata(found)
         key, uid = (str(meta["namespace"]), str(meta["name"])), str(meta["uid"])
         is_gone = is_gone or "deletionTimestamp" in meta
+        (self._reported.discard if is_gone else self._reported.add)(uid)
         if is_gone and cast("Object", found["spec"]).get("deletionPolicy") != DeletionPolicy.DELETE:
             self._retained.add(uid)
         if is_gone:
@@ -136,10 +140,20 @@ class Fleet(Collector):
     async def forget_vanished(self) -> None:
         """Stops reconcilers whose LakebaseCluster is gone: kopf misses deletions between two of its watches.
 
-        Such a reconciler would keep recreating pods that the garbage collector deletes. Raises: ApiFailed.
+        Such a reconciler would keep recreating pods that the garbage collector deletes.
+
+        Raises: ApiFailed; RuntimeError, which ends the process, if two lists in a row have a lakebase that kopf has not reported.
         """
         reconcilers = [reconciler.found for _, reconciler, _ in self._reconcilers.values()]
-        present = {metadata(item)["uid"] for item in await self._listed()}
+        listed = [*map(metadata, await self._listed())]
+        present = {meta["uid"] for meta in listed}
+        unreported = {str(meta["uid"]) for meta in listed if "deletionTimestamp" not in meta} - self._reported
+        if unreported & self._unreported:
+            # kopf asks once which kinds there are. An API server that is starting may leave out those of CRDs.
+            raise RuntimeError(
+                "the watch of LakebaseClusters has not reported one that exists: exiting, to be restarted"
+            )
+        self._unreported = unreported
         for found in reconcilers:
             if metadata(found)["uid"] not in present:
                 await self.seen(found, True)
@@ -444,10 +458,12 @@ async def _lead(
         finally:
             for task in running:
                 task.cancel()
-            # Both at once: a cancelled step may still write in a `finally`, which a closed client refuses.
-            await asyncio.wait_for(asyncio.gather(api.close(), fleet.close()), _CLOSE_SECONDS)
-            # Last, because kopf takes its time to stop, and then cancels every task that is younger than itself.
-            watch.cancel()
+            with stopping_within(_CLOSE_SECONDS):
+                # Both at once: a cancelled step may still write in a `finally`, which a closed client refuses.
+                await asyncio.gather(api.close(), fleet.close())
+                # Last, because kopf takes its time to stop, and then cancels every task that is younger than itself.
+                watch.cancel()
+                await asyncio.wait({watch, *running})
     return is_held
 
 
@@ -472,22 +488,22 @@ async def log_in(access: Access) -> kopf.AiohttpSession:
 async def wait_for_definition(api: Api, namespace: str) -> None:
     """Returns once the API server has the kind LakebaseCluster. kopf looks for it only at its start."""
     was_missing = False
-    while await _lacks_definition(api, namespace):
-        if not was_missing:
-            _log.warning("nothing is managed until crds/ is installed")
-        was_missing = True
+    while True:
+        try:
+            await api.list(LAKEBASE, namespace, "", only_metadata=True, limit=1)
+            break
+        except ApiFailed as error:
+            if error.status == HTTPStatus.FORBIDDEN:
+                # This namespace may have been deleted, which must not hold up the others.
+                break
+            if error.status != HTTPStatus.NOT_FOUND:
+                _log.info("lakebases cannot be listed: %s", error)
+            elif not was_missing:
+                _log.warning("nothing is managed until crds/ is installed")
+                was_missing = True
         await asyncio.sleep(_RETRY_SECONDS)
     # kopf reads the list of API groups, which follows a new definition with some delay.
     await asyncio.sleep(_RETRY_SECONDS if was_missing else 0)
-
-
-async def _lacks_definition(api: Api, namespace: str) -> bool:
-    try:
-        await api.list(LAKEBASE, namespace, "", only_metadata=True, limit=1)
-    except ApiFailed as error:
-        # kopf retries after all other errors.
-        return error.status == HTTPStatus.NOT_FOUND
-    return False
 
 
 def kopf_settings() -> kopf.OperatorSettings:

@@ -1,7 +1,8 @@
 """Keeps the computes' PodDisruptionBudget, which steps aside for a user's own: Kubernetes evicts no pod that has two.
 
 If the user's budget would let a drain take all computes, as `maxUnavailable: 1` does with two, that rule is the only protection
-left. The operator's budget then *holds* one ready compute, by selecting only that, and moves on so that every drain can end.
+left. The operator's budget then *holds* one ready compute, by selecting only that. The refusal has the status 500, at which
+`kubectl drain` gives up, so a compute is held only while no other node has a ready one.
 
 No step of a plan does this: it must also happen while the plan is stuck, and a refusal must not count as a member's trouble.
 """
@@ -9,7 +10,7 @@ No step of a plan does this: it must also happen while the plan is stuck, and a 
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
@@ -29,10 +30,6 @@ _log = logging.getLogger("lakebase.operator")
 
 ALONE_SECONDS_MAX = 300.0
 """The last ready compute keeps its budget this long, which is enough for a new node. Another one may never come."""
-HOLD_SECONDS_MAX = 300.0
-"""Then another compute is held. The operator may be unable to read nodes, and Karpenter does not cordon them."""
-OVERLAP_SECONDS = 2.0
-"""Both computes are held this long: the second may have been evicted just before, and the watch may not have said so yet."""
 _UNSAFE = "BudgetUnsafe"
 _WARNING_SECONDS = 3600.0
 """Kubernetes keeps an event for an hour."""
@@ -52,19 +49,14 @@ class ComputeBudget:
         # Since when this operator has seen fewer than two ready computes.
         self._alone_since: float | None = None
         self._retry_at = 0.0
-        # The compute to hold, and since when this operator has seen it held.
-        self._chosen = ""
-        self._held_since: float | None = None
+        self._has_seen_two = False
         self._warned_at = -math.inf
         self.record: Callable[[Event], None] = lambda _: None
         """Posts an event."""
 
-    async def keep(self, spec: ClusterSpec, now: float, cordoned: Collection[str] = ()) -> None:
-        """Writes or deletes the budget if that is due. A paused lakebase gets none written.
-
-        now: monotonic, in seconds; cordoned: names of nodes.
-        """
-        wanted = self._wanted(spec, now, cordoned)
+    async def keep(self, spec: ClusterSpec, now: float) -> None:
+        """Writes or deletes the budget if that is due. A paused lakebase gets none written. now: monotonic, in seconds."""
+        wanted = self._wanted(spec, now)
         if now < self._retry_at:
             return
         try:
@@ -78,17 +70,18 @@ class ComputeBudget:
             self._retry_at = now + (REFUSED_SECONDS if is_refused else _FAILED_SECONDS)
             _log.warning("cannot update the computes' PodDisruptionBudget: %s", str(error) or "no answer")
 
-    def _wanted(self, spec: ClusterSpec, now: float, cordoned: Collection[str]) -> Object | None:
+    def _wanted(self, spec: ClusterSpec, now: float) -> Object | None:
         """An only compute has no budget, which would keep it on its node for ever. Without pods, a budget raises alerts."""
         objects, owner = self._writer.objects, self._writer.owner
         pods, present = objects.of("Pod", owner.namespace, owner.key), objects.get(BUDGET, owner.namespace, self._name)
         computes = [it for it in pods if labels(it).get(naming.LABEL_ROLE) == Role.COMPUTE]
         ready = [it for it in computes if _is_ready(it)]
         if len(ready) > 1:
-            self._alone_since = None
+            self._alone_since, self._has_seen_two = None, True
         else:
             self._alone_since = now if self._alone_since is None else self._alone_since
-            if not (computes and present) or now - self._alone_since >= ALONE_SECONDS_MAX:
+            self._has_seen_two = self._has_seen_two and bool(computes)
+            if not (computes and (present or self._has_seen_two)) or now - self._alone_since >= ALONE_SECONDS_MAX:
                 return None
         # The operator's own may have lost its labels, but then still has its owner.
         if spec.compute.count <= 1 or (present is not None and is_kept(present)):
@@ -100,38 +93,26 @@ class ComputeBudget:
         ]
         if not of_users:
             return compute_budget(owner)
-        # A paused lakebase's budget could not move on.
+        # A paused lakebase gets no compute on another node, so the hold would never end.
         if spec.paused or not ready or any(is_waiver(it) or self._suffices(it, spec, computes) for it in of_users):
             return None
         self._warn(_name(of_users[0]), now)
-        held = {_name(pod) for pod in ready if present is not None and selects(present, pod)}
-        staying = [_name(pod) for pod in ready if node_of(pod) not in cordoned] or [*map(_name, ready)]
-        return compute_budget(owner, self._to_hold(held, staying, now))
+        if len({*map(node_of, ready)}) > 1:
+            return None
+        # The hold stays where it is: the other compute may be being evicted just now.
+        held = [pod for pod in ready if present is not None and selects(present, pod)]
+        return compute_budget(owner, min(map(_name, held or ready)))
 
     def _suffices(self, budget: Object, spec: ClusterSpec, computes: Sequence[Object]) -> bool:
         selected = {*map(_name, selected_pods(budget, self._writer.objects, self._writer.owner))}
         return keeps_a_compute(budget, spec.compute.replicas, len(selected.difference(map(_name, computes))))
 
-    def _to_hold(self, held: set[str], staying: Sequence[str], now: float) -> set[str]:
-        """Returns the computes to hold. held: the ready ones that are held now; staying: those that no drain is known to want."""
-        if self._chosen not in held:
-            self._held_since = None
-        is_over = self._held_since is not None and now - self._held_since >= HOLD_SECONDS_MAX
-        others = [name for name in staying if name != self._chosen]
-        if others and (is_over or self._chosen not in staying):
-            self._chosen, self._held_since = min(others, key=lambda name: (name not in held, name)), None
-        if self._chosen in held and self._held_since is None:
-            self._held_since = now
-        is_safe = self._held_since is not None and now - self._held_since >= OVERLAP_SECONDS
-        return {self._chosen} if is_safe else {self._chosen, *held}
-
     def _warn(self, budget: str, now: float) -> None:
         if now - self._warned_at >= _WARNING_SECONDS:
             self._warned_at = now
             text = (
-                f"PodDisruptionBudget {budget} would let a drain take all computes, so one of them cannot be evicted, and a "
-                "drain may have to be repeated: select only this lakebase's computes, and write a whole number as "
-                "minAvailable, or delete the budget"
+                f"PodDisruptionBudget {budget} would let drains take all computes at once: select only this lakebase's "
+                "computes, and write a whole number as minAvailable, or delete the budget"
             )
             _log.warning("%s: %s", _UNSAFE, text)
             self.record(Event(_UNSAFE, text, warning=True))

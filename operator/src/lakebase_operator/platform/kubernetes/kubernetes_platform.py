@@ -72,7 +72,6 @@ class KubernetesPlatform:
         self.observer = Observer(self.parts, nodes)
         self._spec_defaults = SpecDefaults(api)
         self._applier = Applier(self.parts, nodes, self.seen)
-        self._nodes = nodes
         self.budget = ComputeBudget(writer)
 
     def seen(self, found: Object) -> None:
@@ -100,7 +99,7 @@ class KubernetesPlatform:
             with contextlib.suppress(ApiFailed, CallRefused, TimeoutError):
                 async with asyncio.timeout(_LET_IN_SECONDS):
                     await self._applier.let_in()
-        await self.budget.keep(cluster.spec, time.monotonic(), self._nodes.cordoned)
+        await self.budget.keep(cluster.spec, time.monotonic())
         found, declared, host = self.found, self._declared, None
         if isinstance(cluster, LakebaseCluster) and cluster.metadata.generation == metadata(found)["generation"]:
             self.seen(await self._spec_defaults.fill_in(found, time.monotonic()))

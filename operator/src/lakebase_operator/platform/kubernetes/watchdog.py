@@ -1,10 +1,16 @@
-"""Exits the operator if its event loop hangs. Another replica takes the lease, and Kubernetes restarts the container.
+"""Exits the operator if its event loop or the end of a leadership hangs. Kubernetes restarts the container.
 
 An HTTP probe cannot detect the hang, because a separate thread answers it.
 """
 
 import asyncio
 import faulthandler
+import logging
+import os
+from collections.abc import Generator
+from contextlib import contextmanager
+
+_log = logging.getLogger("lakebase.operator")
 
 HANG_SECONDS = 60.0
 """Callbacks on the loop take milliseconds. Suspending the machine for this long also causes a restart, which is harmless."""
@@ -18,3 +24,18 @@ async def guard(seconds: float = HANG_SECONDS) -> None:
             await asyncio.sleep(seconds / 10)
     finally:
         faulthandler.cancel_dump_traceback_later()
+
+
+@contextmanager
+def stopping_within(seconds: float) -> Generator[None]:
+    """Exits the process if the block takes longer. A timeout would only cancel, and wait for, a task that ignores that."""
+
+    def end() -> None:
+        _log.error("its work has not stopped within %g s: exiting, to be restarted", seconds)
+        os._exit(1)
+
+    timer = asyncio.get_running_loop().call_later(seconds, end)
+    try:
+        yield
+    finally:
+        timer.cancel()

@@ -1,7 +1,5 @@
 """The objects that all computes or poolers of a lakebase share, or its proxy: Service, disruption budget and network policy."""
 
-from collections.abc import Collection
-
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.resources.kubernetes.endpoints import endpoint
@@ -37,14 +35,14 @@ def undeclared(owner: Owner, spec: ClusterSpec) -> list[tuple[str, str]]:
     return [(kind, naming.pooler_service(owner.name)) for kind in kinds]
 
 
-def compute_budget(owner: Owner, held: Collection[str] = ()) -> Object:
+def compute_budget(owner: Owner, held: str = "") -> Object:
     """Keeps evictions from taking the primary together with the last compute that could take over.
 
-    held: if any, the budget selects only these computes, and allows no eviction.
+    held: a compute; the budget then selects only that, and so allows no eviction.
     """
     selector: Object = {"matchLabels": {**owner.labels, naming.LABEL_ROLE: Role.COMPUTE.value}}
     if held:
-        selector["matchExpressions"] = [{"key": naming.LABEL_MEMBER, "operator": "In", "values": sorted(held)}]
-    limits: Object = {"minAvailable": len(held) or 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector}
+        selector["matchExpressions"] = [{"key": naming.LABEL_MEMBER, "operator": "In", "values": [held]}]
+    limits: Object = {"minAvailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector}
     meta = metadata(owner, naming.compute_budget(owner.name), role=Role.COMPUTE.value)
     return new_object("PodDisruptionBudget", meta, spec=limits)
