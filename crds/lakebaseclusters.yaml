@@ -1085,7 +1085,8 @@ spec:
                       is only the initial number. Unset: a shard is split when it grows large, up to 64 shards.'
                     format: int64
                   autoscale:
-                    description: Add page servers when they are busy or behind for minutes, and merge them after a day of being idle.
+                    description: Add page servers when they grow too large, or are busy or behind for minutes, and merge them after
+                      a day of being idle.
                     properties:
                       min:
                         maximum: 256
