@@ -59,7 +59,8 @@ _RATIOS = {
     "read-again": ("the same rows on the replica, whose cache lacks them", 1.5),
     "backup": ("a further backup after 1,000 transactions", None),
     "backup-of-all-steps": ("the backup of the scattered writes and of TPC-B", None),
-    "verification": ("a backup with its verification", None),
+    "first-verification": ("a backup with the first verification", None),
+    "verification": ("a backup with a further verification", None),
     "scatter": ("reading and changing a block in every 16 MiB", None),
     "start": ("the first `up` after the import", None),
 }
@@ -165,7 +166,9 @@ def _peak_rows(gb: int, used: Mapping[tuple[str, str], int], spec: ClusterSpec) 
         assert limit, f"the example declares no {kind} for a {role}"
         assert used[kind, role], f"the {kind} of a {role} was never seen"
         what = f"peak {kind} of a {role.replace('-', ' ')}, {gb:,} GB ÷ what it declares"
-        yield compare(f"terabyte-{kind}-{role}".replace(" ", "-"), what, "MiB", [(used[kind, role], limit >> 20)], 1, "lower")
+        yield compare(
+            f"terabyte-{kind}-{role}".replace(" ", "-"), what, "MiB", [(used[kind, role], limit >> 20)], 1, "lower"
+        )
     yield fact("terabyte-memory-agent", f"peak memory of a compute's agent, {gb:,} GB", "MiB", used["memory", "agent"])
 
 

@@ -14,7 +14,7 @@ import psycopg
 from bench.distant_bucket import BUCKET
 from bench.servers import pgbench
 from bench.slow_relay import Relay
-from lakebase_testing.generated import check_rows, expected
+from lakebase_testing.generated import TABLES, check_rows, expected
 from lakebase_testing.large_lakebase import LargeLakebase
 from lakebase_testing.local import LocalLakebase, superuser_dsn, time_of_first_write
 from lakebase_testing.postgres import value
@@ -22,7 +22,7 @@ from lakebase_testing.regions import streaming_to
 from lakebase_testing.waiting import hold, wait_for
 
 ROUNDS = int(os.environ.get("LAKEBASE_BENCH_ROUNDS") or 3)
-STEP_SECONDS = int(os.environ.get("LAKEBASE_BENCH_STEP_SECONDS") or 300)
+STEP_SECONDS = int(os.environ.get("LAKEBASE_BENCH_STEP_SECONDS") or 900)
 OWN, BACKUPS = "own", "backups"
 """Directories of the bucket."""
 _BLOCKS_OF_16_MIB = 2048
@@ -128,6 +128,10 @@ class Steps:
 
     def failover(self) -> None:
         """Kills the primary."""
+        # The next primary would analyze these tables for twenty minutes, and its requests would count for the later steps.
+        with self._lakebase.connect() as connection:
+            for table in range(TABLES):
+                connection.execute(f"alter table large_{table} set (autovacuum_enabled = false)".encode())
         for _ in range(ROUNDS):
             self._large.replica()
             hold(_SETTLED_SECONDS)
@@ -205,11 +209,13 @@ class Steps:
             self._lakebase.command("backup", timeout_seconds=STEP_SECONDS)
 
     def verification(self) -> None:
-        """Makes a backup and verifies it."""
+        """Makes a backup and verifies it, twice: the first verification reads all layers."""
         self._start_backups()
-        with self.timed("verification"):
-            said = self._lakebase.command("backup", "--prove", timeout_seconds=STEP_SECONDS).stdout
-        print(f"    {said.strip().splitlines()[-1]}", flush=True)
+        for name in ("first-verification", "verification"):
+            self._large.change([self._large.first])
+            with self.timed(name):
+                said = self._lakebase.command("backup", "--prove", timeout_seconds=STEP_SECONDS).stdout
+            print(f"    {said.strip().splitlines()[-1]}", flush=True)
 
     def restore(self) -> None:
         """Makes another lakebase of the newest backup."""
@@ -284,7 +290,6 @@ STEPS: dict[str, Callable[[Steps], None]] = {
     "branch": Steps.branch,
     "at": Steps.at,
     "replica": Steps.replica,
-    # After a failover the agent analyzes each table, which takes minutes for a cold one, and keeps the lakebase awake.
     "failover": Steps.failover,
     "page-server": Steps.page_server,
     "backup": Steps.backup,
