@@ -15,7 +15,7 @@ def needs_other_room(draft: Draft) -> bool:
     if primary is None or not primary.needs_other_room or draft.spec.compute.count > 1:
         return False
     has_clients = draft.has_clients and not draft.is_bootstrapping and not draft.stored.is_waking
-    # If it serves nobody, or stops anyway, its next pod may be the cure.
+    # A primary without clients, or one that is leaving or cannot start, has no service to protect, and may need the changed pod.
     return has_clients and not is_leaving(draft, name) and not cannot_start(draft.compute(name))
 
 
