@@ -523,8 +523,8 @@ spec:
                     writer:
                       type: string
                     isSpare:
-                      description: The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion
-                        causes no restart.
+                      description: The compute runs no PostgreSQL unless it is the primary. This never changes, so a failover to it
+                        restarts no pod.
                       type: boolean
                     drainsSinceMs:
                       type: integer
@@ -592,8 +592,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               membership:
-                description: A membership configuration of the log (`docs/reference/admin-api.md`). It is joint while `newMembers` is
-                  set.
+                description: A numbered list of the log's safekeepers. It is joint while `newMembers` is set.
                 properties:
                   generation:
                     type: integer
@@ -2216,8 +2215,8 @@ spec:
                             writer:
                               type: string
                             isSpare:
-                              description: The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion
-                                causes no restart.
+                              description: The compute runs no PostgreSQL unless it is the primary. This never changes, so a failover
+                                to it restarts no pod.
                               type: boolean
                             drainsSinceMs:
                               type: integer
@@ -2286,8 +2285,7 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                         type: array
                       membership:
-                        description: A membership configuration of the log (`docs/reference/admin-api.md`). It is joint while `newMembers`
-                          is set.
+                        description: A numbered list of the log's safekeepers. It is joint while `newMembers` is set.
                         properties:
                           generation:
                             type: integer

@@ -26,12 +26,12 @@ def test_version_is_printed() -> None:
     assert result.stdout.startswith("lakebase-operator 0.")
 
 
-def test_missing_subcommand_is_an_error_that_points_to_the_documentation() -> None:
+def test_missing_subcommand_is_an_error_that_names_the_first_command() -> None:
     """Status 2, so that a script does not take the help text for success."""
     result = run()
 
     assert result.returncode == 2
-    assert "docs/guides/local.md" in result.stdout
+    assert "lakebase up" in result.stdout
 
 
 def test_unknown_arguments_are_refused() -> None:

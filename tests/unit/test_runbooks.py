@@ -63,8 +63,8 @@ NO_ROW_IN_ENGINE = {
     "the data directory's file system has no direct I/O: WAL goes through the page cache",
     "the data disk has no room for a segment: appends that need one are refused until it has",
     "the files of the check stay behind",
-    "the length of pg_subscription is unknown: the branch may have some",
-    "the promotion waits for the replay of the rest of the log",
+    "cannot read pg_subscription, so the branch is assumed to have subscriptions",
+    "the next primary waits for its replay of the log to end",
     "this writer is fenced by its agent: the process ends",
 }
 NO_ROW_IN_OPERATOR = {
@@ -77,7 +77,7 @@ NO_ROW_IN_OPERATOR = {
     "the routes of branches will not outlast a restart: …",
     "there is no page for browsers: port …: …",
     "what deleted branches have left is not removed yet: …",
-    "… are not managed until crds/ and the chart of this version are installed: …",
+    "… are not managed until the CRDs and the chart of this version are installed: …",
     "… cannot be started: …",
     "… is damaged: waiting for a route from the operator",
     "…: branches wait for their routes from the operator: …",

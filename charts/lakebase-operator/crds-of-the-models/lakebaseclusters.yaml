@@ -113,7 +113,8 @@ spec:
                     additionalProperties:
                       type: string
                     description: PostgreSQL settings; write each value as a string. Changing a setting that needs a restart restarts
-                      the computes one by one. `synchronous_standby_names` and the fixed settings in docs/reference/compute.md are refused.
+                      the computes one by one. `synchronous_standby_names` and the settings that Lakebase fixes, such as `fsync`, are
+                      refused.
                     maxProperties: 200
                     type: object
                     x-kubernetes-validations:
@@ -957,12 +958,12 @@ spec:
                   parameters:
                     additionalProperties:
                       type: string
-                    description: The PgBouncer settings that docs/guides/pooler.md lists; write each value as a string. A change needs
-                      no restart.
+                    description: PgBouncer settings; write each value as a string. A change needs no restart. For the permitted names,
+                      see "Connection pooling" in the manual.
                     maxProperties: 41
                     type: object
                     x-kubernetes-validations:
-                    - message: 'a setting that docs/guides/pooler.md does not list: leave it out'
+                    - message: 'a setting that the pooler does not take: leave it out, or see "Connection pooling" in the manual'
                       rule: self.all(name, name in ['application_name_add_host', 'autodb_idle_timeout', 'cancel_wait_timeout', 'client_idle_timeout',
                         'client_login_timeout', 'client_tls_sslmode', 'default_pool_size', 'idle_transaction_timeout', 'ignore_startup_parameters',
                         'log_connections', 'log_disconnections', 'log_pooler_errors', 'log_stats', 'max_client_conn', 'max_db_client_connections',
@@ -2151,8 +2152,8 @@ spec:
                     writer:
                       type: string
                     isSpare:
-                      description: The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion
-                        causes no restart.
+                      description: The compute runs no PostgreSQL unless it is the primary. This never changes, so a failover to it
+                        restarts no pod.
                       type: boolean
                     drainsSinceMs:
                       type: integer
@@ -2220,8 +2221,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               membership:
-                description: A membership configuration of the log (`docs/reference/admin-api.md`). It is joint while `newMembers` is
-                  set.
+                description: A numbered list of the log's safekeepers. It is joint while `newMembers` is set.
                 properties:
                   generation:
                     type: integer
@@ -3844,8 +3844,8 @@ spec:
                             writer:
                               type: string
                             isSpare:
-                              description: The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion
-                                causes no restart.
+                              description: The compute runs no PostgreSQL unless it is the primary. This never changes, so a failover
+                                to it restarts no pod.
                               type: boolean
                             drainsSinceMs:
                               type: integer
@@ -3914,8 +3914,7 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                         type: array
                       membership:
-                        description: A membership configuration of the log (`docs/reference/admin-api.md`). It is joint while `newMembers`
-                          is set.
+                        description: A numbered list of the log's safekeepers. It is joint while `newMembers` is set.
                         properties:
                           generation:
                             type: integer

@@ -506,7 +506,7 @@ async def wait_for_definition(api: Api, namespace: str) -> None:
             if error.status != HTTPStatus.NOT_FOUND:
                 _log.info("lakebases cannot be listed: %s", error)
             elif not was_missing:
-                _log.warning("nothing is managed until crds/ is installed")
+                _log.warning("nothing is managed until Lakebase's CRDs are installed")
                 was_missing = True
         await asyncio.sleep(_RETRY_SECONDS)
     # kopf reads the list of API groups, which follows a new definition with some delay.

@@ -177,7 +177,7 @@ pub struct BaseBackup {
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
     "the log ends at {end}, but page servers have applied committed WAL up to {ingested}: safekeepers have lost it, or were put \
-     back to an old copy. Nothing can be written to this lakebase (docs/operations/disaster-recovery.md, \"The log ends too early\")"
+     back to an old copy. Nothing can be written to this lakebase: see \"The log ends too early\" in the manual"
 )]
 pub struct LogTooShort {
     /// X, the end of the log.

@@ -82,7 +82,9 @@ pub enum ReplicaBaseError {
     #[error("the log has no checkpoint to begin with, the next writer makes one: {0}")]
     NoCheckpoint(PageError),
     /// The checkpoint is older than a promotion whose changes clients of this agent's replicas have already seen.
-    #[error("the last checkpoint is from before a promotion whose changes were shown here already: that makes its own")]
+    #[error(
+        "the last checkpoint is older than a new primary whose changes clients have seen: waiting for its checkpoint"
+    )]
     EarlierTimeline,
     /// The attempt has ended.
     #[error("the attempt is over")]

@@ -144,7 +144,7 @@ impl Framer {
         let timeline = PgTimeline(written.timeline);
         let previous = *self.timeline.get_or_insert(timeline);
         if previous != timeline {
-            let message = format!("it follows timeline {}, although no promotion was asked for", previous.0);
+            let message = format!("it follows timeline {}, although its agent began no new one", previous.0);
             return Err(FramerError::Timeline { timeline, message });
         }
         let segment_bytes = self.scanner.scanner().segment_bytes();

@@ -111,7 +111,7 @@ pub struct PostgresConfig {
     /// `unix_socket_directories` of PostgreSQL; by default `<data_dir>/run`.
     #[serde(default)]
     pub socket_dir: Option<PathBuf>,
-    /// Directory of a second Unix socket, on which a proxy on this machine hands over its clients' connections
+    /// Directory of a second Unix socket, on which a proxy on this machine passes its clients' connections on
     /// (`docs/formats/handover.md`). Only PostgreSQL's user and root may enter it. Without this key there is no such socket.
     #[serde(default)]
     pub handover_dir: Option<PathBuf>,

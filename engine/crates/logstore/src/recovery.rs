@@ -48,7 +48,7 @@ pub enum RecoverError {
     #[error("the segment at {0} is missing")]
     MissingSegment(Lsn),
     /// The segment has a trailer, but its WAL is not what was sealed: the log cannot end there.
-    #[error("the segment at {0} is sealed, but its WAL is damaged")]
+    #[error("the segment at {0} is complete, but its WAL is damaged")]
     DamagedSegment(Lsn),
     /// A file cannot be read.
     #[error(transparent)]

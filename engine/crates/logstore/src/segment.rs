@@ -88,7 +88,7 @@ pub enum SegmentError {
     /// The trailer is that of another log or another segment: the file was recycled.
     #[error("segment trailer belongs to {log} at {start_lsn}")]
     Foreign { log: LogId, start_lsn: Lsn },
-    #[error("segment data has CRC {found:08X}, sealed with {expected:08X}")]
+    #[error("segment data has CRC {found:08X}, but was stored with {expected:08X}")]
     Data {
         /// CRC in the trailer.
         expected: u32,

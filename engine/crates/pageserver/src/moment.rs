@@ -128,7 +128,7 @@ impl Owner {
         };
         let text = format!(
             "{asked} is before the history, which begins at position {horizon} ({begin}): choose a later moment, or \
-             restore a backup of that time (docs/guides/backups.md). A longer retention.history keeps more from now on"
+             restore a backup of that time. A longer retention.history keeps more from now on"
         );
         ApiError::conflict("before_history", text)
     }

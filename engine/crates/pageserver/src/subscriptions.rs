@@ -18,7 +18,7 @@ impl Owner {
     /// shards, whose layers stay meanwhile. Only for the shard with hash 0.
     pub async fn may_have_subscriptions(self: &Rc<Self>, shards: &[Manifest], lsn: Lsn) -> bool {
         let length = self.subscriptions_length(shards, lsn).await;
-        let unknown = |error: &String| tracing::warn!(%error, "the length of pg_subscription is unknown: the branch may have some");
+        let unknown = |error: &String| tracing::warn!(%error, "cannot read pg_subscription, so the branch is assumed to have subscriptions");
         length.inspect_err(unknown) != Ok(0)
     }
 

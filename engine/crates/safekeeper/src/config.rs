@@ -137,7 +137,7 @@ impl Default for ReplicationConfig {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ArchiveConfig {
-    /// Where sealed segments go: `s3://bucket/prefix` and the like (`docs/formats/object-store.md`). WAL stays on the disk until
+    /// Where full segments go: `s3://bucket/prefix` and the like (`docs/formats/object-store.md`). WAL stays on the disk until
     /// it is archived. Credentials come from the environment (`docs/operations/object-storage.md`).
     pub object_storage: String,
 }

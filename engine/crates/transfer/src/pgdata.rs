@@ -66,7 +66,7 @@ pub enum PgDataError {
         /// `backup_label`, `standby.signal` or `recovery.signal`.
         file: &'static str,
     },
-    #[error("{}: it belonged to a standby, whose files may lack changes: promote it (pg_ctl promote), stop it, then import", .0.display())]
+    #[error("{}: it belonged to a standby, whose files may lack changes: run `pg_ctl promote` on it, stop it, then import", .0.display())]
     Standby(PathBuf),
     #[error("{}: not cleanly shut down (pg_control says {state:?}): start it once with its PostgreSQL and stop it with `pg_ctl stop`", directory.display())]
     NotShutDown { directory: PathBuf, state: DatabaseState },

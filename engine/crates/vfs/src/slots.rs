@@ -126,7 +126,7 @@ impl Slots {
                 return rename_only();
             }
             // This is one of the log's slots, and the change cannot be logged yet.
-            server.errors.explain(b"this replica is being promoted: try again");
+            server.errors.explain(b"this replica is becoming the primary: try again");
             return Err(libc::EAGAIN);
         }
         let (tag, name, file) = match rename {

@@ -68,7 +68,7 @@ pub fn published(server: &Server, file: WalFile, end_offset: u64) {
     // would be on this disk only. Such a server writes its first WAL before it takes statements that write.
     if !server.area.is_writer() && !server.is_wal_receiver() {
         report::end(format_args!(
-            "a read replica was promoted without a grant: its commits would be lost, so the process ends; \
+            "a read replica left recovery without a grant: its commits would be lost, so the process ends; \
              ask the operator for a switchover or a failover instead"
         ));
     }

@@ -78,11 +78,13 @@ class Pooler(Model):
         json_schema_extra=rules(
             (
                 f"self.all(name, name in {sorted(PARAMETERS)})",
-                "a setting that docs/guides/pooler.md does not list: leave it out",
+                'a setting that the pooler does not take: leave it out, or see "Connection pooling" in the manual',
             )
         ),
     )
-    """The PgBouncer settings that docs/guides/pooler.md lists; write each value as a string. A change needs no restart."""
+    """PgBouncer settings; write each value as a string. A change needs no restart. For the permitted names, see "Connection
+    pooling" in the manual.
+    """
     resources: Resources = Resources()
     image: str = ""
     """Image of the pooler pods. It must be an operator image, which contains PgBouncer. Empty: the operator's own."""
@@ -99,6 +101,6 @@ def _check_parameter(name: str, value: str) -> str:
     if name == "pool_mode":
         return "pool_mode: write spec.pooler.mode instead"
     if name not in PARAMETERS:
-        return f"{name!r} is no setting that docs/guides/pooler.md lists: leave it out"
+        return f'{name!r} is no setting that the pooler takes: leave it out, or see "Connection pooling" in the manual'
     pattern, description = PARAMETERS[name]
     return "" if re.fullmatch(pattern, value) else f"{name}: {value!r}: write {description}"

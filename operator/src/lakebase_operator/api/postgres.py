@@ -88,7 +88,7 @@ class Postgres(Model):
     """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
     parameters: Parameters = Field(default_factory=dict)
     """PostgreSQL settings; write each value as a string. Changing a setting that needs a restart restarts the computes one by
-    one. `synchronous_standby_names` and the fixed settings in docs/reference/compute.md are refused.
+    one. `synchronous_standby_names` and the settings that Lakebase fixes, such as `fsync`, are refused.
     """
     metrics: PostgresMetrics | None = Field(default=None, exclude_if=lambda value: value is None)
 

@@ -53,7 +53,7 @@ class ComputeGrant(OperatorModel):
     name: str
     writer: str
     is_spare: bool = False
-    """The compute runs no PostgreSQL unless it is the primary. This never changes, so that a promotion causes no restart."""
+    """The compute runs no PostgreSQL unless it is the primary. This never changes, so a failover to it restarts no pod."""
     drains_since_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
     """Since this Unix time in milliseconds, the replica gets no new clients. It is removed when its sessions have ended."""
     drains_for_restart: bool = Field(default=False, exclude_if=lambda value: not value)
@@ -92,7 +92,7 @@ class ConfigurationMember(OperatorModel):
 
 
 class Configuration(OperatorModel):
-    """A membership configuration of the log (`docs/reference/admin-api.md`). It is joint while `newMembers` is set."""
+    """A numbered list of the log's safekeepers. It is joint while `newMembers` is set."""
 
     generation: int
     members: tuple[ConfigurationMember, ...] = Field(fail_fast=True)

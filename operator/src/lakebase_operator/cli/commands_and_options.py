@@ -114,7 +114,7 @@ def operator() -> Program:
         ],
         params=[option("--version", "", "print the version", callback=_print_version, expose_value=False)],
         help="Control plane of Lakebase.",
-        epilog="A lakebase on this machine: lakebase-operator local up -f examples/cluster.yaml (docs/guides/local.md).",
+        epilog="To start a lakebase on this machine: lakebase up",
     )
 
 

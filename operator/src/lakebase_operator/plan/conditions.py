@@ -381,7 +381,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
             "the failover has stopped, since it would lose commits: "
             f"the WAL that can be reached ends at {failover.end_of_log}, before the commit at "
             f"{failover.highest_commit_lsn_seen}. Bring the missing safekeeper back, "
-            "or see docs/operations/disaster-recovery.md"
+            'or see "Disaster recovery" in the manual'
         )
         yield "EndOfLogBelowCommit", text
     if failed_import := given_up(draft):

@@ -34,7 +34,7 @@ def find_pgbouncer(others: Sequence[str] = ()) -> Path:
     how = f"and set {VARIABLE} to it" if named else f"with `make install` in a clone, or name it in {VARIABLE}"
     raise PgBouncerMissing(
         f"spec.pooler needs PgBouncer {'.'.join(map(str, _VERSION_MIN))} or later, "
-        f"but {problems[0] if problems else 'none is installed'}: install it {how} (docs/start/install.md)"
+        f"but {problems[0] if problems else 'none is installed'}: install it {how}"
     )
 
 

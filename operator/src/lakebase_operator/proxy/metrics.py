@@ -13,7 +13,7 @@ def proxy_metrics(proxy: Proxy, relays: Relays) -> str:
     """Returns the metrics of a proxy, also of the one within a pooler."""
     return (
         _metric("lakebase_door_waiting_clients", "Clients that wait for a target.", proxy.waiting)
-        + _metric("lakebase_door_connections", "Connections that are relayed or handed over.", proxy.connections)
+        + _metric("lakebase_door_connections", "Connections that are relayed or passed on.", proxy.connections)
         + _metric("lakebase_door_refused_clients_total", "Clients that got an error instead.", proxy.refused)
         + _metric("lakebase_door_copied_bytes_total", "Bytes that were relayed.", relays.copied_bytes)
     )

@@ -37,7 +37,7 @@ class Explanation:
 _SAFEKEEPERS = "safekeepers (the servers that store WAL)"
 _LOGS = "Look for the cause in the logs:"
 _MANIFEST = "Correct the manifest, and apply it again."
-_RECOVERY = "Follow docs/operations/disaster-recovery.md."
+_RECOVERY = 'To get the data back, see "Disaster recovery" in the manual.'
 
 _NO_MAJORITY = Explanation(
     f"Commits wait, because the primary cannot reach a majority of the {_SAFEKEEPERS}. No commit is lost.",
@@ -116,7 +116,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "LayersLost": Explanation(
         "Files are missing from object storage. Queries that need them fail.",
-        "Restore the files from the bucket's versions, or restore a backup: see docs/operations/troubleshooting.md.",
+        "Restore the files from the bucket's versions and restart the page server, or restore a backup.",
     ),
     # ObjectStorage, ConditionalWrites, Certificates
     "TakesNothing": _STORE_AWAY,
@@ -124,7 +124,8 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "NoAccess": Explanation(
         "Object storage, which holds the data files, denies access. Nothing is lost. But WAL piles up on the local disks, and "
         "commits will wait once those are full.",
-        "Correct the access keys for object storage, or their permissions: see docs/operations/object-storage.md.",
+        "Correct the access keys for object storage, or their permissions. "
+        "Page servers and safekeepers read new keys only when they restart.",
     ),
     "ConditionsIgnored": Explanation(
         "Object storage ignores conditional writes (If-None-Match), which prevent overwriting an existing file. "
@@ -135,7 +136,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "ShardOutgrowsMemory": Explanation(
         "A page server has so many pages that it is running out of memory for finding them. Nothing is lost. But once that "
         "memory is full, reads of data that is not cached get slower.",
-        "Add page servers, which needs no downtime: see docs/guides/resharding.md.",
+        "Add page servers, which needs no downtime: raise spec.pageServers.shards, or the max of spec.pageServers.autoscale.",
     ),
     "SettingsOverridden": Explanation(
         "Lakebase overrides some of the PostgreSQL settings in the manifest, always or in the cases named.",
@@ -348,7 +349,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     # Degraded
     "EndOfLogBelowCommit": Explanation(
         f"A failover has stopped, because the reachable {_SAFEKEEPERS} lack a commit. Clients cannot write.",
-        "Bring the missing safekeeper back. If it is gone for good, follow docs/operations/disaster-recovery.md.",
+        'Bring the missing safekeeper back. If it is gone for good, see "Disaster recovery" in the manual.',
         weight=Weight.OUTAGE,
     ),
     "PagesAheadOfLog": Explanation(
@@ -360,7 +361,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "RestoredCopy": Explanation(
         "This lakebase is a copy of another one and uses the same object storage. It is not started, "
         "because two lakebases that write to the same files could both lose data.",
-        "If the original will never run again, confirm that as described in docs/operations/copies-and-deletion.md.",
+        'If the original will never run again, you can let the copy start: see "A copy of a namespace" in the manual.',
     ),
     "ImportFailed": Explanation(
         "The import has failed, so there is no database yet.",
@@ -419,7 +420,8 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "VolumeStaysSmall": Explanation(
         "A volume cannot be enlarged to the size in the manifest.",
-        "Check the storage class and the quota: see VolumeStaysSmall in docs/reference/conditions.md.",
+        "Let the storage class expand volumes, or raise the quota. "
+        "Then remove the annotation lakebase.dev/refused-size from the volume's claim, so that the operator tries again.",
     ),
     "CannotStart": Explanation(
         "One of the lakebase's servers cannot start.", "Remove the cause; the start is retried."

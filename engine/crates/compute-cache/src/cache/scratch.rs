@@ -211,7 +211,7 @@ async fn keep_space(cache: Rc<Cache>) {
             };
             match renewed.await {
                 Err(error) if attempt + 1 == SIGN_ATTEMPTS => {
-                    tracing::warn!(%error, "scratch objects got no sign of life")
+                    tracing::warn!(%error, "cannot tell the page servers that the scratch objects are still in use")
                 }
                 Err(_) if !cache.ended.get() => {}
                 _ => break,

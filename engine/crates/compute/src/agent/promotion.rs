@@ -227,7 +227,7 @@ impl Agent {
                 }
                 if !warned && replay.began.elapsed() > REPLAY_NOTICE {
                     warned = true;
-                    tracing::warn!(%x, %replayed, "the promotion waits for the replay of the rest of the log");
+                    tracing::warn!(%x, %replayed, "the next primary waits for its replay of the log to end");
                 }
             }
             let wait = Some(if elected.is_some() { REPLAY_INTERVAL } else { SIGNAL_INTERVAL });
@@ -245,7 +245,7 @@ impl Agent {
                     return Ok(Err(Aborted::Over(Outcome::Fenced)));
                 }
                 Some(Event::Postgres(run, PostgresEvent::Gone)) if run == self.runs => {
-                    let reason = format!("PostgreSQL ended during its promotion{}", self.logged_reason(true));
+                    let reason = format!("PostgreSQL ended while becoming the primary{}", self.logged_reason(true));
                     return Ok(Err(Aborted::Gone(reason)));
                 }
                 Some(Event::LeaseLost(run, message)) if run == self.runs => {

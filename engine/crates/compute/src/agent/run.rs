@@ -200,7 +200,7 @@ impl Agent {
                     ready_since = Some(Instant::now());
                     _recount = recounts.then(|| self.start_recount());
                     if launched == Launched::Promoted {
-                        tracing::info!("promoted");
+                        tracing::info!("the replica is now the primary");
                     }
                     if !stopping && !end.fenced && end.how.is_none() {
                         self.status.fields().last_error = None;

@@ -133,7 +133,7 @@ fn replica_promoted_by_hand_ends_before_it_writes() {
     client.send("SELECT pg_promote(wait => false)");
 
     assert!(!replica.wait().success());
-    assert!(replica.log_has("a read replica was promoted without a grant"));
+    assert!(replica.log_has("a read replica left recovery without a grant"));
     assert!(!replica.log_has("database system is ready to accept connections"));
 }
 

@@ -10,4 +10,5 @@ def list_extensions(*, major: int | None, as_json: bool) -> None:
     """Prints the table for a major, by default that of a manifest which names none."""
     major = major or POSTGRES_MAJOR
     states = {package: ("installed", "") for package in PACKAGES[major] if is_built_in(package)}
-    print_extensions(major, states, "An available one needs its image (docs/guides/extensions.md).", as_json=as_json)
+    advice = 'An available one needs its image: see "Images on Kubernetes" in the manual.'
+    print_extensions(major, states, advice, as_json=as_json)

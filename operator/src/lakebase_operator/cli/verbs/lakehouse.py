@@ -41,7 +41,7 @@ def sync(target: Target, person: Person, *, as_json: bool, timeout: float) -> No
     if stopped := [_printable(it.table) for it in tables if it.state is TableState.STOPPED]:
         raise CommandFailed(
             f"mirroring of these tables has stopped: {', '.join(stopped)}. For the remedies, "
-            "see docs/guides/lakehouse.md"
+            'see "When a table stops or waits" in the manual'
         )
 
 
@@ -65,9 +65,7 @@ def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> 
 def _check_target(target: Target) -> None:
     only_lakebase(target, "lakehouse")
     if target.declared_spec().lakehouse is None:
-        raise CommandFailed(
-            f"{target.name} has no lakehouse: add spec.lakehouse to its manifest (docs/guides/lakehouse.md)"
-        )
+        raise CommandFailed(f"{target.name} has no lakehouse: add spec.lakehouse to its manifest")
     target.check_running()
 
 

@@ -237,7 +237,7 @@ def _logins(lakebase: Target, state: StandbyStatus) -> Iterator[str]:
     try:
         lakebase.login()
     except (CommandFailed, NoPassword):
-        yield "the application's user will get a new password, since the source's was not copied here (docs/guides/standby.md)"
+        yield "the application's user will get a new password, since the source's was not copied here"
     spec = lakebase.accepted_spec()
     if spec.certificate_authority is None:
         yield "clients that verify the server's certificate will need this lakebase's ca.crt"

@@ -131,7 +131,7 @@ class ComputeBudget(Background):
             lacks_kind = failed.status == HTTPStatus.NOT_FOUND and not failed.reason
             is_refused = lacks_kind or failed.is_refusal or isinstance(error, CallRefused)
             self._retry_at[kind] = now + (REFUSED_SECONDS if is_refused else _FAILED_SECONDS)
-            text = "install crds/ of this version" if lacks_kind else str(error) or "no answer"
+            text = "install the CRDs of this version" if lacks_kind else str(error) or "no answer"
             _log.warning("cannot update the computes' PodDisruptionBudget: %s", text)
             return text if is_refused else ""
         return ""

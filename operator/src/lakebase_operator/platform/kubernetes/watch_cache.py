@@ -240,7 +240,7 @@ class Objects:
                     _log.log(logging.WARNING if is_first else logging.INFO, "watch of %s: %s: restarting", kind, text)
                 elif text != said:
                     _log.warning(
-                        "%s are not managed until crds/ and the chart of this version are installed: %s",
+                        "%s are not managed until the CRDs and the chart of this version are installed: %s",
                         _OF_USERS[kind],
                         text,
                     )

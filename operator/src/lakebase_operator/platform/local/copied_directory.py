@@ -83,8 +83,8 @@ def _settle(directory: Directory, settings: Settings, *, port: int | None, origi
         _check_links(directory)
     if is_taken_over and is_older(directory, pages):
         raise NotReady(
-            f"{here} is older than its pages in {pages}: its lakebase has run since, in another directory. What is there is "
-            f"newer, and begins with an export: {_export(directory, pages)}"
+            f"{here} is older than its pages in {pages}: its lakebase has run since, in another directory. To get the newer "
+            f"data, make a new lakebase from those pages: {_export(directory, pages)}"
         )
     # These files would start members with the old directory's paths and disks.
     databases = [directory, *all_branches(directory)]
@@ -207,7 +207,8 @@ def _refusal(directory: Directory, url: str, original: Path | None) -> str:
         )
     return (
         f"{here} is a copy of the directory that this lakebase ran in last ({before}), and its pages are in {url}, where "
-        f"that one needs them. If that one is gone for good, add --original-is-gone. Else begin with an export of it: {second}"
+        f"that one needs them. If that one is gone for good, add --original-is-gone. "
+        f"Otherwise make a new lakebase from an export: {second}"
     )
 
 
@@ -217,4 +218,4 @@ def _export(directory: Directory, url: str, moment: str = "") -> str:
     identity = stored.status.identity if stored is not None else None
     names = f" --cluster {identity.cluster} --branch {identity.branch}" if identity is not None else ""
     export = f"lakebase export --to OUT --object-storage {quote(url)}{names}{moment}"
-    return f"`{export}`, and `up` with another --dir and spec.bootstrap.import.from.path: OUT (docs/guides/import.md)"
+    return f"`{export}`, and `up` with another --dir and spec.bootstrap.import.from.path: OUT"

@@ -109,8 +109,8 @@ def find_postgres(major: int | None) -> str:
     wanted = major or POSTGRES_MAJOR
     advice = (
         "run `make install` in a clone of Lakebase, which brings PostgreSQL along. "
-        f"Or install PostgreSQL {wanted} (the system's package, or a file of the wheel `lakebase-postgres`: "
-        f"docs/start/install.md), or name the directory of its programs in LAKEBASE_PG{wanted}"
+        f"Or install PostgreSQL {wanted} (the system's package, or a file of the wheel `lakebase-postgres`), "
+        f"or name the directory of its programs in LAKEBASE_PG{wanted}"
         if named is None
         else f"correct or unset {variable}, which names that directory"
     )

@@ -29,7 +29,7 @@ _SLOW_CACHE = """\
 Your data is safe, but queries wait for that disk whenever a page is not in
 memory, and so do large sorts and loads. It may be a network volume, or busy.
 Put the caches on local NVMe, or give the computes enough memory for the data
-in use. See "A slow cache" in docs/guides/drill.md."""
+in use. See "A slow cache" in the manual."""
 
 
 @dataclass(frozen=True)

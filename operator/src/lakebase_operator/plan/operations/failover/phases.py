@@ -164,7 +164,7 @@ def _end_of_log(draft: Draft, log: Log, failover: FailoverState, answers: tuple[
     if is_below:
         draft.event(
             "EndOfLogBelowCommit",
-            f"the log ends at {last.flush_lsn}, but a commit at {format_lsn(highest)} was reported: no compute is promoted",
+            f"the log ends at {last.flush_lsn}, but a commit at {format_lsn(highest)} was reported: no primary is started",
             warning=True,
         )
 
