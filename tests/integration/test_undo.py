@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 from psycopg import Connection
@@ -65,6 +66,7 @@ def test_psql_reads_the_past_and_cannot_write(lakebase: LocalLakebase, app: Conn
 
     assert (seen.stdout, seen.returncode) == ("then\n", 1)
     assert "read-only transaction" in seen.stderr
+    assert "temporary copy" in seen.stderr
 
 
 @pytest.fixture
@@ -528,6 +530,44 @@ def test_history_of_a_table_lists_each_committed_transaction(lakebase: LocalLake
     ]
     assert whole["entries"][3]["what"] == f"app: truncated public.low; 2 rows inserted in public.{table}"
     assert (whole["remarks"], rest["entries"] + newest["entries"]) == ([], whole["entries"])
+
+
+def test_history_of_a_table_filters_by_key_and_by_rows(lakebase: LocalLakebase, app: Connection) -> None:
+    """The key follows columns that are null, dropped, or stored outside the row, and a partition has another order."""
+    commit(
+        app,
+        "CREATE TABLE t (gone int2, note text, id int8 PRIMARY KEY, tag uuid, word text) PARTITION BY RANGE (id)",
+        "CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (50); ALTER TABLE t DROP gone",
+        "CREATE TABLE high (word text, tag uuid, id int8 NOT NULL, note text); ALTER TABLE t ATTACH PARTITION high DEFAULT",
+    )
+    since = str(value(app, "SELECT pg_current_wal_insert_lsn()::text"))
+    with app.transaction(), app.cursor().copy("COPY t (id, word) FROM STDIN") as copy:
+        copy.write("".join(f"{n}\tw{n}\n" for n in range(1, 100)))
+    loaded = str(value(app, "SELECT xmin::text FROM t LIMIT 1"))
+    noted = commit(
+        app, "UPDATE t SET note = (SELECT string_agg(md5(n::text), '') FROM generate_series(1, 300) n) WHERE id = 7"
+    )
+    other = commit(app, "UPDATE t SET note = repeat('x', 200), word = 'it''s 7' WHERE id IN (8, 9, 60)")
+    commit(
+        app, "UPDATE t SET tag = gen_random_uuid() WHERE id = 6; SAVEPOINT a; DELETE FROM t WHERE id = 7; ROLLBACK TO a"
+    )
+    commit(app, "INSERT INTO t (id) VALUES (7), (200) ON CONFLICT DO NOTHING")
+    deleted = commit(app, "SELECT FROM t WHERE id = 7 FOR KEY SHARE; SAVEPOINT a; DELETE FROM t WHERE id = 7")
+    # The newest segment then has only the rest of a record.
+    until = str(value(app, "SELECT pg_logical_emit_message(false, 'long', repeat('x', 17 << 20), true)::text"))
+    app.execute("VACUUM t")
+    database = api.local(stored(lakebase).directory.root)
+
+    def listed(**options: Any) -> list[str]:
+        return [str(it.transaction) for it in database.history("t", since=since, until=until, **options).entries]
+
+    typed = lakebase.command("history", "--table=t", "--since", since, "--key=7", "--min-rows=2", "--json").stdout
+    assert [str(entry["transaction"]) for entry in json.loads(typed)["entries"]] == [loaded]
+    assert listed(key=7) == [loaded, noted, deleted]
+    assert listed(key={"word": "it's 7", "id": 60}) == [other]
+    assert listed(min_rows=3) == [loaded, other]
+    with pytest.raises(api.Error, match='--key: invalid input syntax for type uuid: "7"'):
+        listed(key={"tag": 7})
 
 
 def test_revert_finds_the_blocks_of_an_unvacuumed_table_in_the_wal(lakebase: LocalLakebase, app: Connection) -> None:

@@ -101,7 +101,7 @@ def sleep(lakebase: LocalLakebase) -> None:
     mistake, supervisor = make_mistake(lakebase, "slept"), lakebase.directory.supervisor
     safekeepers = [grant.name for grant in lakebase.status().safekeepers]
     # A word in the command line of a program that the command starts in the middle of its work.
-    middles = {"psql": "pg_sleep", "history": "pg_waldump", "recover": "lakebase_undo_", "revert": "lakebase_undo_"}
+    middles = {"psql": "pg_sleep", "history": "read-wal", "recover": "lakebase_undo_", "revert": "lakebase_undo_"}
 
     def run(verb: str, *arguments: str) -> tuple[str, str]:
         wait_for("the safekeepers to stop", lambda: not any(map(supervisor.state, safekeepers)), PATIENCE_SECONDS)

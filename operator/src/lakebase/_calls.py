@@ -5,10 +5,11 @@ import logging
 import re
 import secrets
 import uuid
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Self, TypeVar
 
@@ -22,12 +23,15 @@ from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import FoundBranch, Target, only_lakebase
 from lakebase_operator.cli.verbs import branch
 from lakebase_operator.cli.verbs.branch_diff import schema_diff
+from lakebase_operator.cli.verbs.history import Wanted, read_history
 from lakebase_operator.cli.verbs.undo.outcome import Outcome, why_not_applied
 from lakebase_operator.cli.verbs.undo.recover import recover
 from lakebase_operator.cli.verbs.undo.revert import take_back
 from lakebase_operator.naming import ANNOTATION_IDENTITY, check_cluster_name
+from lakebase_operator.platform.history.listing import Listing
 from lakebase_operator.platform.local.invocation import FROM_PYTHON
 from lakebase_operator.postgres.login import Login
+from lakebase_operator.postgres.psql import identifier, literal
 
 _Result = TypeVar("_Result")
 
@@ -122,7 +126,7 @@ class Calls:
         parent: Named,
         name: str | None,
         *,
-        at: str | None = None,
+        at: str | datetime | None = None,
         lifetime: str | None = None,
         sql: tuple[str, ...] = (),
         superuser_access: bool = False,
@@ -142,7 +146,7 @@ class Calls:
         if is_temporary:
             lifetime, annotations = lifetime or _UNNAMED_LIFETIME, annotations | of_run
         lifetime_ms = None if lifetime is None else _parsed("expires_after", values.lifetime_ms, lifetime)
-        at = None if at is None else _parsed("at", str, at)
+        at = _moment("at", at)
         making = branch.Making(at=at, before=None, parent=parent.name, expires_after=lifetime_ms, on_create_sql=sql)
 
         def create(host: Target, person: Person) -> None:
@@ -200,6 +204,26 @@ class Calls:
         """As `branch delete`, but a missing branch is no error."""
         self._run(lambda host, _: _delete(host, it, timeout))
 
+    def history(
+        self,
+        it: Named,
+        table: str | None,
+        database: str | None,
+        since: str | datetime | None,
+        until: str | datetime | None,
+        key: "Mapping[str, object] | int | str | uuid.UUID | None",
+        rows_min: int | None,
+        limit: int,
+    ) -> Listing:
+        """As `history`."""
+        typed = () if key is None else (literal(str(key)),)
+        if isinstance(key, Mapping):
+            typed = tuple(f"{identifier(column)}={literal(str(value))}" for column, value in key.items())
+        rows_min = None if rows_min is None else _parsed("min_rows", values.rows, str(rows_min))
+        limit = _parsed("limit", values.entries, str(limit))
+        wanted = Wanted(_moment("since", since), _moment("until", until), limit, table, database, typed, rows_min)
+        return self._run(lambda host, person: read_history(_checked(host, it), person, wanted))
+
     def revert(
         self,
         it: Named,
@@ -226,7 +250,7 @@ class Calls:
         it: Named,
         table: str | None,
         database: str | None,
-        at: str | None,
+        at: str | datetime | None,
         before: int | None,
         trusts_owners: bool,
         timeout: float,
@@ -234,7 +258,7 @@ class Calls:
         """As `recover`; returns the name of the copy."""
         if (table is None and database is None) or (at is None) == (before is None):
             raise Error("specify a table or a database, and exactly one of `at` or `before`")
-        at = None if at is None else _parsed("at", str, at)
+        at = _moment("at", at)
         before = None if before is None else _parsed("before", values.transaction, str(before))
         return self._run(
             lambda host, person: recover(
@@ -291,6 +315,13 @@ def _delete(host: Target, it: Named, timeout: float) -> bool:
     host.check_running()
     host.branches.delete(it.name, timeout)
     return True
+
+
+def _moment(argument: str, given: str | datetime | None) -> str | None:
+    """Returns a moment as it is typed. A `datetime` without a zone is in that of this machine."""
+    if isinstance(given, datetime):
+        return given.astimezone(UTC).isoformat()
+    return None if given is None else _parsed(argument, str, given)
 
 
 def _parsed(argument: str, parse: Callable[[str], _Result], text: object) -> _Result:

@@ -2,14 +2,18 @@
 
 import gc
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
+    from uuid import UUID
+
     from lakebase._calls import Calls, Named
     from lakebase_operator.cli.verbs.undo.outcome import Outcome
+    from lakebase_operator.platform.history.listing import Listing
 
 TIMEOUT_SECONDS = 600.0
 
@@ -43,7 +47,7 @@ class Database:
         self,
         name: str | None = None,
         *,
-        at: str | None = None,
+        at: str | datetime | None = None,
         expires_after: str | None = None,
         on_create_sql: Sequence[str] = (),
         timeout: float = TIMEOUT_SECONDS,
@@ -55,6 +59,23 @@ class Database:
         statements = (on_create_sql,) if isinstance(on_create_sql, str) else tuple(on_create_sql)
         made = self._calls.create(self._named, name, at=at, lifetime=expires_after, sql=statements, timeout=timeout)
         return Branch(self._calls, made)
+
+    def history(
+        self,
+        table: str | None = None,
+        *,
+        database: str | None = None,
+        since: str | datetime | None = None,
+        until: str | datetime | None = None,
+        key: "Mapping[str, object] | int | str | UUID | None" = None,
+        min_rows: int | None = None,
+        limit: int = 50,
+    ) -> "Listing":
+        """Returns the `entries` of `lakebase history`, oldest first, and its `remarks` on what they lack.
+
+        key: the value of the table's primary key, or values by the names of their columns.
+        """
+        return self._calls.history(self._named, table, database, since, until, key, min_rows, limit)
 
     def revert(
         self,
@@ -75,7 +96,7 @@ class Database:
         *,
         table: str | None = None,
         database: str | None = None,
-        at: str | None = None,
+        at: str | datetime | None = None,
         before: int | None = None,
         trust_owners: bool = False,
         timeout: float = TIMEOUT_SECONDS,

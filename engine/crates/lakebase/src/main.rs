@@ -28,6 +28,7 @@ mod outline_command;
 mod process;
 mod prove_command;
 mod quorum;
+mod read_wal;
 mod remove_command;
 mod restore_command;
 mod status;
@@ -123,6 +124,9 @@ enum Command {
     /// For `kubectl lakebase history`
     #[command(hide = true)]
     HistoryRelay(history_relay::Arguments),
+    /// For `lakebase history --table` and `lakebase revert`
+    #[command(hide = true)]
+    ReadWal(read_wal::Arguments),
     /// For `lakebase drill`
     #[command(hide = true)]
     CheckStore(check_store::Arguments),
@@ -178,6 +182,7 @@ fn main() -> ExitCode {
         Command::Inspect(command) => inspect::run(&command),
         Command::Membership(command) => membership::run(&command),
         Command::HistoryRelay(arguments) => history_relay::run(arguments),
+        Command::ReadWal(arguments) => read_wal::run(arguments),
         Command::CheckStore(arguments) => check_store::run(&arguments),
     };
     match result {

@@ -25,6 +25,8 @@ pub(crate) const HAS_SUBXACTS: u32 = xinfo::SUBXACTS;
 
 const LOCATOR_BYTES: usize = 12;
 const INVALIDATION_BYTES: usize = 16;
+/// `SHAREDINVALRELCACHE_ID`, the first byte of a message that goes on with a database and a relation (`storage/sinval.h`).
+const RELATION_INVALIDATION: u8 = 0xFE;
 /// Lower ids are reserved (`FirstNormalTransactionId`).
 pub(crate) const FIRST_NORMAL_XID: u32 = 3;
 
@@ -43,6 +45,7 @@ pub struct Ending<'a> {
     /// The transaction, or the subtransaction that was rolled back alone.
     pub xid: u32,
     subtransactions: &'a [u8],
+    invalidations: &'a [u8],
     /// OID of its database. With `wal_level = logical` every commit names it.
     pub database: Option<u32>,
     /// Whether the transaction had been prepared.
@@ -81,6 +84,7 @@ impl<'a> Ending<'a> {
             committed,
             xid: record.info.xid,
             subtransactions: &[],
+            invalidations: &[],
             database: None,
             prepared,
             removes_files: false,
@@ -106,7 +110,8 @@ impl<'a> Ending<'a> {
             main.skip_array(statistics_bytes(record.info.major))?;
         }
         if committed && flags & xinfo::INVALIDATIONS != 0 {
-            main.skip_array(INVALIDATION_BYTES)?;
+            let count = main.u32()? as usize;
+            ending.invalidations = main.take(count.saturating_mul(INVALIDATION_BYTES))?;
         }
         if flags & xinfo::TWO_PHASE != 0 {
             ending.xid = main.u32()?;
@@ -130,6 +135,12 @@ impl<'a> Ending<'a> {
     /// Ids of the subtransactions.
     pub fn subtransactions(&self) -> impl Iterator<Item = u32> + use<'a> {
         u32s(self.subtransactions)
+    }
+
+    /// OIDs of the relations, in any database, whose definition or file a commit may have changed.
+    pub fn invalidated_relations(&self) -> impl Iterator<Item = u32> + use<'a> {
+        let messages = self.invalidations.chunks_exact(INVALIDATION_BYTES);
+        messages.filter(|message| message[0] == RELATION_INVALIDATION).filter_map(|message| u32s(message).nth(2))
     }
 
     /// The id that was assigned last.

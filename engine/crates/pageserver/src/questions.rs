@@ -12,7 +12,7 @@ use std::{
 use admin::text;
 use layers::{Key, Metadata};
 use pgtypes::Lsn;
-use redo::row_versions;
+use redo::{row_at, row_versions};
 use serde::{Deserialize, Serialize};
 use shard::{Note, Rebuilt, Sheet, Subject, rebuild};
 use wal::{Fork, RelFileLocator};
@@ -50,6 +50,7 @@ pub enum Question {
     Committed { xids: Vec<u32>, lsn: Position },
     RelationMap { database: u32, lsn: Position },
     Rows(RowFilter),
+    Tuples(TupleFilter),
 }
 
 /// Selects the row versions in one stripe of a table that have one of `values` at `offset` of their columns.
@@ -63,6 +64,17 @@ pub struct RowFilter {
     values: BTreeSet<u32>,
 }
 
+/// Selects the row versions at some line pointers of a table's block that have the bytes `containing` anywhere.
+#[derive(Debug, Deserialize)]
+pub struct TupleFilter {
+    database: u32,
+    file: u32,
+    block: u32,
+    lsn: Position,
+    items: BTreeSet<u16>,
+    containing: Vec<u8>,
+}
+
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum Reply {
@@ -73,6 +85,7 @@ pub enum Reply {
     Committed { xids: Vec<u32> },
     RelationMap { map: String },
     Rows { rows: Vec<Row>, is_full: bool },
+    Tuples { tuples: Vec<String> },
     Failure { error: &'static str, message: String },
 }
 
@@ -127,12 +140,14 @@ impl Owner {
             | Question::Committed { lsn, .. }
             | Question::RelationMap { lsn, .. }
             | Question::Rows(RowFilter { lsn, .. })
+            | Question::Tuples(TupleFilter { lsn, .. })
                 if lsn.0 > self.positions.ingested() =>
             {
                 failure("not_yet", format!("{} is not ingested yet", lsn.0))
             }
             Question::Notes { topic, after, through } => self.notes(*topic, after.0, through.0).await?,
             Question::Rows(filter) => self.rows(filter).await?,
+            Question::Tuples(filter) => Reply::Tuples { tuples: self.tuples(filter).await? },
             _ if self.range().begin != 0 => {
                 failure("no_metadata", "ask the page server of the shard that begins with hash 0".to_owned())
             }
@@ -219,6 +234,22 @@ impl Owner {
             driver::yield_now().await;
         }
         Ok(Reply::Rows { rows, is_full: length == self.striping.stripe_blocks })
+    }
+
+    /// Returns the versions with their headers. The block of another shard counts as empty.
+    async fn tuples(&self, filter: &TupleFilter) -> Result<Vec<String>, ReadFault> {
+        let TupleFilter { database, file, block, lsn: Position(lsn), ref items, ref containing } = *filter;
+        let relation = RelFileLocator { tablespace: tablespace_of(database), database, relation: file };
+        let key = self.striping.block(relation, Fork::Main, block);
+        if !self.range().contains(key) {
+            return Ok(Vec::new());
+        }
+        let first = self.striping.block(relation, Fork::Main, block - block % self.striping.stripe_blocks);
+        let found = self.lookup.find_page(key, lsn, self.lookup.stripe_at(first, lsn).await?).await?;
+        let Rebuilt::Page(page) = rebuild(key, found.values())? else { return Ok(Vec::new()) };
+        let contains =
+            |tuple: &&[u8]| containing.is_empty() || tuple.windows(containing.len()).any(|it| it == containing);
+        Ok(items.iter().filter_map(|number| row_at(&page, *number)).filter(contains).map(hex).collect())
     }
 }
 

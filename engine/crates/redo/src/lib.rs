@@ -48,7 +48,7 @@ pub use error::RedoError;
 pub use event::{Database, Event, Truncation, events_of};
 pub use hints::set_hints;
 pub use page::{PAGE_BYTES, Page};
-pub use rows::{RowChange, RowVersion, changed_rows, row_versions};
+pub use rows::{RowChange, RowVersion, changed_rows, row_at, row_versions};
 use touch::Site;
 pub use touch::{BlockTag, Reason, Touch, blocks_of};
 use wal::{BlockRef, Record, restore_image, rmgr};

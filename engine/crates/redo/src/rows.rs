@@ -37,6 +37,11 @@ pub struct RowVersion<'a> {
     pub columns: &'a [u8],
 }
 
+/// The row version at a line pointer of a table's page, with its header.
+pub fn row_at(page: &Page, number: u16) -> Option<&[u8]> {
+    page.check_header().and_then(|()| page.item(number)).ok()
+}
+
 /// The row versions of a table's page.
 pub fn row_versions(page: &Page) -> impl Iterator<Item = RowVersion<'_>> {
     const XMIN_FROZEN: u16 = 0x0300;

@@ -342,6 +342,19 @@ def _data(on: _Platform) -> list[Verb]:
             option("--limit", "N", "list only the newest N entries (default: 50)", type=value("entries"), default=50),
             option("--table", "TABLE", "list every transaction that changed this table, however small"),
             option(
+                "--key",
+                "[COLUMN=]VALUE",
+                "with --table: only transactions that changed a row with this primary key, or with this value in COLUMN; "
+                "repeatable for several columns",
+                multiple=True,
+            ),
+            option(
+                "--min-rows rows_min",
+                "N",
+                "with --table: only transactions that changed at least N of its rows",
+                type=value("rows"),
+            ),
+            option(
                 "--database",
                 "NAME",
                 "the database that contains the table given with --table (default: the application's database)",

@@ -31,6 +31,7 @@ size = parse_size
 port = partial(_number, _PORT_MAX)
 shards = partial(_number, SHARDS_MAX)
 entries = partial(_number, ENTRIES_MAX)
+rows = partial(_number, 1 << 62)
 # A drill keeps the id of each commit in memory: 180,000 of them at this limit.
 load_seconds = partial(_number, 300)
 

@@ -21,7 +21,5 @@ class PrimaryShell:
     """libpq's parameters for the primary's socket."""
     address: str
     """The read-write endpoint, as `HOST:PORT`."""
-    safekeepers: Sequence[str] = ()
-    """The connection strings for reading WAL."""
-    scratch: str = ""
-    """A directory with room for two segments of WAL; empty: the usual one for temporary files."""
+    wal_reader: Sequence[str] = ()
+    """The engine's command line for reading WAL."""

@@ -23,10 +23,10 @@ from lakebase_operator.cli.kubernetes.history import page_servers
 from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.session import Session, connected
 from lakebase_operator.cli.requests import wake_storage
-from lakebase_operator.cli.safekeeper_logins import safekeeper_logins
 from lakebase_operator.cli.target import ComputeDisk, PageServerShell, Target, living, no_standby
 from lakebase_operator.cli.users import OtherLogins, find_user
 from lakebase_operator.cli.views.backups import backup_text, backups_json
+from lakebase_operator.cli.wal_reader import wal_reader
 from lakebase_operator.plan.branch.tenants import refusal_of
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.roles_model import is_tenancy
@@ -233,9 +233,8 @@ class KubernetesTarget(Target):
         prefix = ["kubectl", *inside(self.namespace, status.primary, Role.COMPUTE, "--stdin")]
         major, address = status.postgres_major, f"{naming.read_write(self.name)}.{self.namespace}.svc:{port}"
         bin_dir = PodSite.postgres_bin_dir(major)
-        # The pod's /tmp is in memory, and smaller than two segments of WAL.
-        logins, run = safekeeper_logins(PodSite(""), status), f"{DATA}/run"
-        shell = PrimaryShell(prefix, None, (), major, bin_dir, run, str(port), address, logins, run)
+        reader = wal_reader("lakebase", PodSite(""), status)
+        shell = PrimaryShell(prefix, None, (), major, bin_dir, f"{DATA}/run", str(port), address, reader)
         return kept_awake(self, shell)
 
     def wake(self) -> ClusterStatus:

@@ -160,7 +160,7 @@ class LocalTarget(Target):
     @contextmanager
     def primary_shell(self) -> Generator[PrimaryShell]:
         from lakebase_operator.cli.keep_awake import kept_awake
-        from lakebase_operator.cli.safekeeper_logins import safekeeper_logins
+        from lakebase_operator.cli.wal_reader import wal_reader
         from lakebase_operator.platform.local.site import LocalSite
 
         self.check_running()
@@ -173,8 +173,8 @@ class LocalTarget(Target):
         with self.primary_socket() as (host, socket_port):
             descriptors = [int(link.readlink().name) for link in Path(host).iterdir()]
             address = join_address(settings.loopback, port)
-            logins = safekeeper_logins(LocalSite(self._directory, settings), self.read_status())
-            shell = PrimaryShell((), environment, descriptors, major, bin_dir, host, socket_port, address, logins)
+            reader = wal_reader(settings.engine.lakebase, LocalSite(self._directory, settings), self.read_status())
+            shell = PrimaryShell((), environment, descriptors, major, bin_dir, host, socket_port, address, reader)
             with kept_awake(self, shell):
                 yield shell
 

@@ -2,7 +2,8 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import TypeVar, cast
 
 from lakebase_operator.api.point_in_time import Moment, Time, parse_moment
@@ -19,6 +20,19 @@ from lakebase_operator.user_messages import CommandFailed
 Found = TypeVar("Found")
 
 
+@dataclass(frozen=True)
+class Wanted:
+    """The options of `history`, as they were typed."""
+
+    first: str | None
+    last: str | None
+    limit: int
+    table: str | None = None
+    database: str | None = None
+    key: Sequence[str] = ()
+    rows_min: int | None = None
+
+
 def history(
     target: Target,
     person: Person,
@@ -29,24 +43,14 @@ def history(
     as_json: bool,
     table: str | None = None,
     database: str | None = None,
+    key: Sequence[str] = (),
+    rows_min: int | None = None,
 ) -> None:
     """Prints the list. Raises: CommandFailed."""
-    if table is None and database is not None:
-        raise CommandFailed("--database can be used only together with --table")
-    target.check_running()
-    since, until = _bound(person, "--since", first), _bound(person, "--until", last)
-    if isinstance(until, Time) and until.unix_us % 1_000_000 == 0:
-        # The list shows whole seconds, and a time copied from an entry must include that entry.
-        until = Time(until.unix_us + 999_999)
-    if isinstance(since, Time) and since.unix_ms > (until.unix_ms if isinstance(until, Time) else person.now_ms()):
-        where = "later than --until" if isinstance(until, Time) else "in the future"
-        raise CommandFailed(f"--since: {first!r} is {where}: check the time and its zone")
-    if table is None:
-        listing = search(target.page_servers, lambda servers: list_history(servers, since, until, limit))
-        nothing = f"found no drop, truncation, restore point or transaction of {LARGE_ROWS:,} rows or more"
-    else:
-        listing = _list_table(target, person, table, database, since, until, limit)
-        nothing = "found no transaction that changed the table"
+    listing = read_history(target, person, Wanted(first, last, limit, table, database, key, rows_min))
+    nothing = f"found no drop, truncation, restore point or transaction of {LARGE_ROWS:,} rows or more"
+    if table is not None:
+        nothing = f"found no {'such ' * bool(key or rows_min)}transaction that changed the table"
     if as_json:
         person.tell_json({"entries": list(map(_for_json, listing.entries)), "remarks": listing.remarks})
         return
@@ -59,6 +63,24 @@ def history(
         person.remark("small transactions are not listed: to see all that changed a table, add --table TABLE")
     for remark in listing.remarks:
         person.remark(remark)
+
+
+def read_history(target: Target, person: Person, wanted: Wanted) -> Listing:
+    """Returns the list. Raises: CommandFailed."""
+    for option, typed in (("--database", wanted.database), ("--key", wanted.key), ("--min-rows", wanted.rows_min)):
+        if typed and wanted.table is None:
+            raise CommandFailed(f"{option} can be used only together with --table")
+    target.check_running()
+    since, until = _bound(person, "--since", wanted.first), _bound(person, "--until", wanted.last)
+    if isinstance(until, Time) and until.unix_us % 1_000_000 == 0:
+        # The list shows whole seconds, and a time copied from an entry must include that entry.
+        until = Time(until.unix_us + 999_999)
+    if isinstance(since, Time) and since.unix_ms > (until.unix_ms if isinstance(until, Time) else person.now_ms()):
+        where = "later than --until" if isinstance(until, Time) else "in the future"
+        raise CommandFailed(f"--since: {wanted.first!r} is {where}: check the time and its zone")
+    if wanted.table is None:
+        return search(target.page_servers, lambda servers: list_history(servers, since, until, wanted.limit))
+    return _list_table(target, person, wanted.table, wanted, since, until)
 
 
 def find_target(connect: Connect, person: Person, option: str, typed: str | int) -> str:
@@ -112,13 +134,7 @@ def search(connect: Connect, ask: Callable[[Servers], Awaitable[Found]]) -> Foun
 
 
 def _list_table(
-    target: Target,
-    person: Person,
-    table: str,
-    database: str | None,
-    since: Moment | None,
-    until: Moment | None,
-    limit: int,
+    target: Target, person: Person, table: str, wanted: Wanted, since: Moment | None, until: Moment | None
 ) -> Listing:
     # These import psycopg, which would slow the start of `branch` and `restore`.
     from lakebase_operator.cli.verbs.past_wal import PastWal
@@ -126,11 +142,12 @@ def _list_table(
     from lakebase_operator.cli.verbs.undo.sessions import application_database
 
     with target.primary_shell() as shell:
-        found = find_table(shell, database or application_database(target), table)
+        database = wanted.database or application_database(target)
+        found = find_table(shell, database, table, wanted.key, wanted.rows_min or 1)
         with PastWal(shell) as wal:
             return search(
                 target.page_servers,
-                lambda servers: list_table_history(servers, person, wal, found, since, until, limit),
+                lambda servers: list_table_history(servers, person, wal, found, since, until, wanted.limit),
             )
 
 

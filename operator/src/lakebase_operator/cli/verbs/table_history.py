@@ -5,14 +5,15 @@ The WAL is read backwards, so a transaction's commit comes before its rows, and 
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from lakebase_operator.api.point_in_time import Moment
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.verbs.past_wal import Commit, PastWal, Stretch, Unreadable
+from lakebase_operator.cli.verbs.history_key import RowKey, read_key
+from lakebase_operator.cli.verbs.past_wal import Commit, PastWal, Stretch, Unreadable, Write
 from lakebase_operator.cli.verbs.undo.sessions import connect
-from lakebase_operator.platform.history.catalog import PG_DATABASE, Catalog, printable
+from lakebase_operator.platform.history.catalog import ATTRELID, PG_ATTRIBUTE, PG_DATABASE, Catalog, printable
 from lakebase_operator.platform.history.listing import Listing, TableEntry, find_span, summary
 from lakebase_operator.platform.history.servers import End, Servers, Unanswered, written
 from lakebase_operator.platform.history.table_files import Parts, changed_parts, read_parts
@@ -22,15 +23,19 @@ from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed, time_text
 
 _KINDS = ("inserted", "updated", "deleted")
+_LOOKUPS_MAX = 500
+"""So many blocks are searched for a key at a time."""
 
 
 @dataclass(frozen=True)
 class FoundTable:
-    """A table that exists now."""
+    """A table that exists now, and which of its transactions are wanted. Those that replaced or removed a file always are."""
 
     database: int
     oid: int
     has_heirs: bool
+    key: RowKey | None
+    rows_min: int
 
 
 @dataclass(frozen=True)
@@ -38,7 +43,8 @@ class _Layout:
     """The table while a transaction ran."""
 
     name: str
-    files: frozenset[int]
+    files: Mapping[int, int]
+    """The OID of each file's table or partition."""
     filled_files: frozenset[int] = frozenset()
     """The new files of a rewrite, whose insertions are no new rows."""
 
@@ -49,10 +55,12 @@ class _Transaction:
     layout: _Layout
     deeds: tuple[str, ...] = ()
     rows: Counter[str] = field(default_factory=Counter[str])
+    has_key: bool = False
+    is_found: bool = False
 
 
-def find_table(shell: PrimaryShell, database: str, name: str) -> FoundTable:
-    """name: as in SQL; without a schema, in `public`. Raises: CommandFailed."""
+def find_table(shell: PrimaryShell, database: str, name: str, key: Sequence[str], rows_min: int) -> FoundTable:
+    """name: as in SQL; without a schema, in `public`. key: as `--key` takes it. Raises: CommandFailed."""
     with connect(shell, database, "--table") as session:
         found = session.run(f"""
             SELECT d.oid, c.oid, relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid)
@@ -60,13 +68,14 @@ def find_table(shell: PrimaryShell, database: str, name: str) -> FoundTable:
             WHERE datname = current_database() AND relkind IN ('r', 'p') AND relpersistence <> 't' AND c.oid >= 16384
               AND c.oid = to_regclass(CASE cardinality(parse_ident(typed)) WHEN 1 THEN 'public.' || typed ELSE typed END)
         """)
-    if not found:
-        raise CommandFailed(
-            f"--table: the database {printable(database.encode())} has no table {printable(name.encode())}: "
-            "write it as SCHEMA.TABLE, or add --database. Without --table, `history` lists dropped tables"
-        )
-    database_oid, oid, has_heirs = found[0].split("|")
-    return FoundTable(int(database_oid), int(oid), has_heirs == "t")
+        if not found:
+            raise CommandFailed(
+                f"--table: the database {printable(database.encode())} has no table {printable(name.encode())}: "
+                "write it as SCHEMA.TABLE, or add --database. Without --table, `history` lists dropped tables"
+            )
+        database_oid, oid, has_heirs = found[0].split("|")
+        values = read_key(session, int(oid), key) if key else None
+    return FoundTable(int(database_oid), int(oid), has_heirs == "t", values, rows_min)
 
 
 async def list_table_history(
@@ -99,7 +108,7 @@ async def list_table_history(
     search = _Search(servers, table, parts, after, limit, remarks)
     reached, why = through, "the WAL begins at that position, where a branch, a restore or an upgrade started"
     try:
-        for stretch in wal.backwards(through, table.database):
+        for stretch in wal.backwards(through, table.database, detail="items" if table.key else "files"):
             await search.take(stretch)
             reached = stretch.begin
             if reached <= search.after and not search.unfinished:
@@ -140,7 +149,7 @@ class _Search:
 
     async def take(self, stretch: Stretch) -> None:
         """Adds the stretch just before the last one."""
-        for commit in reversed(list(stretch.commits())):
+        for commit in reversed(stretch.commits):
             if commit.lsn + commit.size <= self.after or len(self.found) > self._limit:
                 break
             transaction = _Transaction(commit, self._layout)
@@ -148,14 +157,22 @@ class _Search:
                 break
             self.unfinished |= dict.fromkeys((commit.xid, *commit.subtransactions), transaction)
             if transaction.deeds:
+                transaction.is_found = True
                 self.found.append(transaction)
-        for write in stretch.writes():
+        writes: list[tuple[_Transaction, Write]] = []
+        for write in stretch.writes:
             if (each := self.unfinished.get(write.xid)) is None or write.file not in each.layout.files:
                 continue
-            if write.rows and not (write.kind == "inserted" and write.file in each.layout.filled_files):
-                if not each.deeds and not each.rows:
-                    self.found.append(each)
+            if not (write.kind == "inserted" and write.file in each.layout.filled_files):
                 each.rows[write.kind] += write.rows
+                writes.append((each, write))
+        if self._table.key:
+            await self._look_for(self._table.key, writes)
+        for each, _ in writes:
+            is_wanted = each.rows.total() >= self._table.rows_min and (each.has_key or not self._table.key)
+            if is_wanted and not each.is_found:
+                each.is_found = True
+                self.found.append(each)
         self.found.sort(key=lambda each: -each.commit.lsn)
         if len(self.found) > self._limit:
             del self.found[self._limit + 1 :]
@@ -166,6 +183,18 @@ class _Search:
             if each.commit.lsn + each.commit.size > self.after and not stretch.has_start_of(each.commit.xid)
         }
 
+    async def _look_for(self, key: RowKey, writes: Sequence[tuple[_Transaction, Write]]) -> None:
+        """Marks the transactions that have written a row with the key."""
+
+        async def look(each: _Transaction, write: Write) -> None:
+            if not each.has_key and (table := each.layout.files[write.file]) in key.layouts:
+                is_among = await key.is_among(self._servers, self._table.database, table, write, each.commit.lsn)
+                each.has_key |= is_among
+
+        for at in range(0, len(writes), _LOOKUPS_MAX):
+            await asyncio.gather(*(look(*it) for it in writes[at : at + _LOOKUPS_MAX]))
+            self._servers.forget("tuples")
+
     async def _step_over(self, transaction: _Transaction) -> bool:
         """Notes what a transaction's DDL did, and goes to the table as it was before. Returns False if that is unknown."""
         commit, table, later = transaction.commit, self._table, self._parts
@@ -175,6 +204,15 @@ class _Search:
             catalog = Catalog(self._servers, table.database, end.lsn)
             earlier = await read_parts(catalog, table.oid, catalog.before)
             verbs = await changed_parts(catalog, table.oid, earlier, later)
+            rewritten = [oid for oid, verb in verbs.items() if verb == "rewrote"]
+            if (
+                table.key
+                and rewritten
+                and await catalog.written(await catalog.versions(PG_ATTRIBUTE, ATTRELID, rewritten))
+            ):
+                raise Unanswered(
+                    f"transaction {commit.xid} altered the table's columns, so --key cannot find older rows"
+                )
         except Unanswered as error:
             self.after = commit.lsn + commit.size
             self._remarks.append(f"commits before position {written(self.after)} are not listed: {error}")
@@ -182,8 +220,8 @@ class _Search:
         transaction.deeds = tuple(
             sorted(f"{verb} {(later.get(oid) or earlier[oid]).name}" for oid, verb in verbs.items())
         )
-        files = self._layout.files | {part.file for part in earlier.values()}
-        filled = frozenset(later[oid].file for oid, verb in verbs.items() if verb == "rewrote")
+        files = {**self._layout.files, **{part.file: oid for oid, part in earlier.items()}}
+        filled = frozenset(later[oid].file for oid in rewritten)
         transaction.layout = _Layout(self._layout.name, files, filled)
         if earlier:
             self._set_parts(earlier)
@@ -193,9 +231,12 @@ class _Search:
 
     def _set_parts(self, parts: Parts) -> None:
         self._parts = parts
-        self._layout = _Layout(parts[self._table.oid].name, frozenset(part.file for part in parts.values()))
+        self._layout = _Layout(parts[self._table.oid].name, {part.file: oid for oid, part in parts.items()})
         unlogged = (part.name for part in parts.values() if not part.is_logged)
         self._remarks += (f"rows of {name} are not counted while it is unlogged or foreign" for name in unlogged)
+        if key := self._table.key:
+            gone = (part.name for oid, part in parts.items() if oid not in key.layouts)
+            self._remarks += (f"--key does not search {name}, which is no longer a partition" for name in gone)
 
 
 def _own_end(ends: Mapping[int, End], commit: Commit) -> End | None:

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, Bytes, Reply, Servers, Unanswered, written
 
-PG_CLASS, PG_DATABASE, PG_INHERITS, PG_NAMESPACE = 1259, 1262, 2611, 2615
+PG_ATTRIBUTE, PG_CLASS, PG_DATABASE, PG_INHERITS, PG_NAMESPACE = 1249, 1259, 1262, 2611, 2615
 
 # Offsets of columns (`catalog/pg_class.h`, `pg_database.h`). Both, and `pg_namespace`, begin with the OID and the name.
 OID, RELNAMESPACE, RELFILENODE, DATCONNLIMIT = 0, 68, 88, 80
-INHRELID, INHPARENT = 0, 4
+ATTRELID, INHRELID, INHPARENT = 0, 0, 4
 # As of 17. PostgreSQL 18 has `relallfrozen` before them.
 _RELKIND, _RELREWRITE, _RELALLFROZEN_BYTES = 115, 128, 4
 _NAME = slice(4, 68)

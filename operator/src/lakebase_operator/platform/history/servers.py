@@ -170,6 +170,10 @@ class Servers:
                 f"{name}: this version of the command cannot read the page server's reply: {error}"
             ) from error
 
+    def forget(self, ask: str) -> None:
+        """Frees the replies to one kind of question. None of that kind may be waiting."""
+        self._replies = {key: it for key, it in self._replies.items() if not key[1].startswith(f'{{"ask": "{ask}"')}
+
     async def _send(self, name: str) -> None:
         if name in self._failures:
             # A page server that does not answer would cost its time limit for each question.

@@ -27,6 +27,10 @@ def branch_for_psql(target: Target, person: Person, at: str | None, before: int 
     """Yields a branch of the moment that `--at` or `--before` names. Raises: CommandFailed."""
     moment = typed_moment(target, person, at, before)
     with past_branches(target, person, [moment], _READY_SECONDS, lifetime="1h") as (branch,):
+        person.remark(
+            f"this session is on a temporary copy of {target.name} as of that moment. "
+            "It is read-only by default, and whatever you write to it is discarded when psql ends"
+        )
         yield branch
 
 

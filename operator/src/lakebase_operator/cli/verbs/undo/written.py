@@ -1,6 +1,6 @@
 """Finds in the WAL the blocks in which a transaction has changed rows."""
 
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable
 from itertools import chain
 
@@ -32,7 +32,7 @@ def written_blocks(
                 return None
         # A job that has run in the branch may have moved the transaction's rows.
         with PastWal(after) as wal:
-            moved = {write.file for stretch in wal.backwards(wal.end, database) for write in stretch.writes()}
+            moved = {write.file for stretch in wal.backwards(wal.end, database) for write in stretch.writes}
     except Unreadable as error:
         person.remark(
             f"the transaction's WAL cannot be read, so the tables are searched instead, which is slower: {error}"
@@ -47,17 +47,17 @@ def blocks_in_log(
     """Reads back from the commit to a moment at which the transaction had no ID yet."""
     # Most transactions have one ID. Subtransactions have others, and the record of COMMIT PREPARED has none.
     for only_xid in (end.xid, None):
-        stretches = wal.backwards(end.lsn, database, with_blocks=True, only_xid=only_xid)
+        stretches = wal.backwards(end.lsn, database, detail="blocks", only_xid=only_xid)
         if (last := next(stretches, None)) is None:
             return None
-        commits = deque(last.commits(), maxlen=1)
+        commits = last.commits[-1:]
         if commits and commits[0].xid == end.xid and (only_xid is None or not commits[0].subtransactions):
             break
     else:
         raise Unreadable("the WAL does not have the commit record at the expected position")
     blocks, own = defaultdict[int, set[int]](set), {end.xid, *commits[0].subtransactions}
     for stretch in chain([last], stretches):
-        for write in stretch.writes():
+        for write in stretch.writes:
             if write.xid in own and (with_inserts or write.kind != "inserted"):
                 blocks[write.file].add(write.block)
         if (count := sum(map(len, blocks.values()))) > _BLOCKS_MAX:
