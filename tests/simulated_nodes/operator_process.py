@@ -19,7 +19,7 @@ from simulated_nodes.kubeconfig import write_kubeconfig
 _LOG_LINES = 60
 _SCRAPE_SECONDS = 60
 _ROUNDS = 4
-# The line that `handlers.py` logs when a bug in the operator crashed a lakebase's reconciler.
+# The line that `platform/kubernetes/fleet.py` logs when a bug in the operator crashed a lakebase's reconciler.
 _MISTAKE = re.compile(r"^.*the reconciler crashed, .*$", re.MULTILINE)
 
 

@@ -12,8 +12,9 @@ import pytest
 import yaml
 from aiohttp import web
 
-from lakebase_operator.handlers import Fleet, kopf_settings, wait_for_definition
+from lakebase_operator.handlers import kopf_settings, wait_for_definition
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.fleet import Fleet
 from lakebase_operator.platform.kubernetes.reconciler import ClusterReconciler
 from lakebase_operator.platform.kubernetes.settings import read_settings
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
@@ -192,7 +193,7 @@ def test_a_definition_that_is_installed_after_the_operator_is_waited_for(monkeyp
 
 def test_deleted_lakebases_do_not_wait_for_pythons_rare_full_collection(monkeypatch: pytest.MonkeyPatch) -> None:
     """With many deletions an hour, their reconcilers would fill the operator's memory."""
-    monkeypatch.setattr("lakebase_operator.handlers._UNFREED_MAX", 1)
+    monkeypatch.setattr("lakebase_operator.platform.kubernetes.fleet._UNFREED_MAX", 1)
 
     async def delete() -> None:
         async with looked_after(ApiInMemory().answer) as fleet:

@@ -11,8 +11,8 @@ import pytest
 
 from lakebase_operator import naming
 from lakebase_operator.api.object_storage import ObjectStorage, SecretReference
-from lakebase_operator.handlers import Fleet
 from lakebase_operator.platform.kubernetes.api import Api
+from lakebase_operator.platform.kubernetes.fleet import Fleet
 from lakebase_operator.platform.kubernetes.settings import read_settings
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.removal import Remains, removal_note
