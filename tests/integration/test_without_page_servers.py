@@ -98,6 +98,12 @@ def test_the_next_writer_replays_the_log_while_a_safekeeper_is_away(cluster: Loc
     assert assert_files_equal(cluster, successor.pgdata / "pg_wal", begin, end, whole=False) > 0
 
 
+def test_whoever_chooses_this_mode_is_told_that_it_is_deprecated(cluster: LocalCluster, writer: Writer) -> None:
+    """The command that creates the log says so, and so does each agent at its start."""
+    assert "a lakebase without page servers is deprecated" in cluster.create_log().stderr
+    assert "a lakebase without page servers is deprecated" in writer.process.log_text()
+
+
 def test_a_missing_base_backup_is_refused_by_name(cluster: LocalCluster) -> None:
     """The agent ends at once, without waiting for a grant."""
     writer = cluster.new_writer()

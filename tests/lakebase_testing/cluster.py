@@ -367,6 +367,8 @@ class LocalCluster:
         self._checked: dict[Path, int] = {}
         if forbid:
             self.expect_log("io_uring is forbidden or absent here", always=True)
+        if page_service is None:
+            self.expect_log("a lakebase without page servers is deprecated", always=True)
         if in_place_tablespaces:
             self.expect_log("tablespaces are let through, for a test", always=True)
         self._tls = tls

@@ -44,9 +44,9 @@ pub struct Config {
     /// Directory of the agent (`docs/formats/agent-files.md`), with PGDATA, the grant, the mark of a clean stop, and PostgreSQL's
     /// log. Used by one agent at a time.
     pub data_dir: PathBuf,
-    /// Source of PGDATA: a cleanly shut down PGDATA of the supported major version, without tablespaces, not written with
-    /// `wal_level = minimal`. It is only read, and may lie neither in `data_dir` nor around it. Exactly one of `base_backup` and
-    /// `[page_service]` is required.
+    /// Deprecated: use `[page_service]`. Source of PGDATA without page servers: a cleanly shut down PGDATA of the supported major
+    /// version, without tablespaces, not written with `wal_level = minimal`. It is only read, and may lie neither in `data_dir`
+    /// nor around it. Exactly one of `base_backup` and `[page_service]` is required.
     #[serde(default)]
     pub base_backup: Option<PathBuf>,
     /// Source of PGDATA: the page service. Exactly one of `base_backup` and `[page_service]` is required.

@@ -169,6 +169,9 @@ pub fn run(mut config: Config) -> Result<(), Error> {
         source = source.as_str(),
         "compute agent"
     );
+    if config.base_backup.is_some() {
+        tracing::warn!("a lakebase without page servers is deprecated: move its data to one that has them");
+    }
     if config.postgres.test_in_place_tablespaces {
         tracing::warn!("tablespaces are let through, for a test: the next start leaves out what is in them");
     }

@@ -29,7 +29,7 @@ pub(crate) enum Command {
         /// Object storage that the lakebase was imported to, as in `lakebase import --object-storage`
         #[arg(long, value_name = "URL", required_unless_present = "base_backup", conflicts_with = "base_backup")]
         from_store: Option<String>,
-        /// A cleanly shut down PGDATA, which the first writer starts from; for a lakebase without page servers
+        /// Deprecated: a cleanly shut down PGDATA, which the first writer starts from; for a lakebase without page servers
         #[arg(long, value_name = "DIR")]
         base_backup: Option<PathBuf>,
         #[command(flatten)]
@@ -41,7 +41,13 @@ pub(crate) fn run(command: &Command) -> CommandResult {
     let Command::Create { safekeepers, log, from_store, base_backup, tls } = command;
     let beginning = match (from_store, base_backup) {
         (Some(url), _) => Beginning::of_store(url, *log)?,
-        (None, Some(directory)) => Beginning::of_base_backup(directory)?,
+        (None, Some(directory)) => {
+            eprintln!(
+                "lakebase: a lakebase without page servers is deprecated: \
+                 run `lakebase engine import` on the directory, and give --from-store instead of --base-backup"
+            );
+            Beginning::of_base_backup(directory)?
+        }
         (None, None) => return Err("where does the log begin? Give --from-store or --base-backup".into()),
     };
     let client = Client::new(tls)?;
