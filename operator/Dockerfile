@@ -1,11 +1,11 @@
-# The operator: Debian's Python, what uv.lock names, the engine's program for certificates and object storage, openssl, by which
-# one authority signs another, and PgBouncer for poolers. `make images` builds it; the context has the wheel, the list of
-# dependencies with their hashes, the program, scripts/pgbouncer, and the library that PgBouncer loads.
+# The operator: Debian's Python, what uv.lock names, the engine's program for certificates and object storage, and PgBouncer
+# for poolers. `make images` builds it; the context has the wheel, the list of dependencies with their hashes, the program,
+# scripts/pgbouncer, and the library that PgBouncer loads.
 ARG BASE=debian:trixie-slim
 FROM $BASE AS system
 # Without SOURCE_DATE_EPOCH the user would have the day of the build as that of its password. The libraries are PgBouncer's.
 RUN apt-get update \
- && apt-get install -y --no-install-recommends ca-certificates openssl python3 libcares2 libevent-2.1-7t64 libldap2 \
+ && apt-get install -y --no-install-recommends ca-certificates python3 libcares2 libevent-2.1-7t64 libldap2 \
  && groupadd --gid 10001 lakebase \
  && SOURCE_DATE_EPOCH=0 useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin lakebase \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt /var/cache/ldconfig/aux-cache /var/log/*

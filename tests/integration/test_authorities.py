@@ -5,7 +5,7 @@ openssl checks the certificates as libpq does.
 
 import asyncio
 import base64
-import os
+import shutil
 import subprocess
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -20,13 +20,14 @@ from lakebase_operator.api.object_storage import SecretReference
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.plan.roles_model import SetClientCertificate
+from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.certificates import Authority, next_change
-from lakebase_operator.platform.kubernetes.cross_signing import lifetime
+from lakebase_operator.platform.kubernetes.signatures import certificates_in
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.client_tls import common_name
-from lakebase_operator.resources.kubernetes.meta import Owner
+from lakebase_operator.resources.kubernetes.meta import Owner, metadata
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.safekeeper import safekeeper
@@ -45,7 +46,14 @@ MEMBER = safekeeper(
 HOST = "demo-sk-0.shop.svc.corp.example"
 SECRETS = "/api/v1/namespaces/shop/secrets"
 DAY_SECONDS = 86_400
+OPENSSL = shutil.which("openssl") or "openssl"
 COMPANY = SecretReference.model_validate(example_field("certificate-authority.yaml", "certificateAuthority"))
+
+
+@pytest.fixture(autouse=True)
+def without_programs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The operator must find no `openssl`, and need none."""
+    monkeypatch.setenv("PATH", "/nonexistent")
 
 
 @dataclass
@@ -102,19 +110,23 @@ async def scene(directory: Path) -> AsyncGenerator[Scene]:
 
 def openssl(*arguments: object) -> bool:
     """Runs openssl; returns whether it succeeded."""
-    return subprocess.run(["openssl", *map(str, arguments)], check=False, capture_output=True).returncode == 0
+    return subprocess.run([OPENSSL, *map(str, arguments)], check=False, capture_output=True).returncode == 0
+
+
+def printed_by_openssl(*arguments: object) -> str:
+    """Runs openssl, which must succeed."""
+    return subprocess.check_output([OPENSSL, *map(str, arguments)], text=True)
 
 
 def constraints_of(authority: Path) -> str:
     """The constraints that an authority sets for certificates below it."""
-    command = ["openssl", "x509", "-in", str(authority), "-noout", "-ext", "basicConstraints"]
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+    return printed_by_openssl("x509", "-in", authority, "-noout", "-ext", "basicConstraints")
 
 
 def subject_of(shown: Path) -> str:
     """The subject of a certificate, as PostgreSQL spells it for `pg_ident.conf`."""
-    command = ["openssl", "x509", "-in", str(shown), "-noout", "-subject", "-nameopt", "RFC2253"]
-    return subprocess.check_output(command, text=True).strip().removeprefix("subject=")
+    printed = printed_by_openssl("x509", "-in", shown, "-noout", "-subject", "-nameopt", "RFC2253")
+    return printed.strip().removeprefix("subject=")
 
 
 def is_trusted(shown: Path, trusted: Path) -> bool:
@@ -145,6 +157,30 @@ def test_old_and_new_certificates_are_trusted_while_an_authority_is_replaced(tmp
             last, trusts_new = await found.issue()
 
             assert [is_trusted(shown, trusts_new) for shown in (old, new, last)] == [False, True, True]
+
+    asyncio.run(whole())
+
+
+def test_an_authority_that_a_released_operator_stored_keeps_working(tmp_path: Path) -> None:
+    """Those lifted the path length with this call of openssl."""
+    own, key, stored = tmp_path / "ca.pem", tmp_path / "ca.key", tmp_path / "stored.pem"
+    subprocess.run([environment().lakebase, "ca", "init", tmp_path, "--cluster", CLUSTER], check=True)
+    (tmp_path / "more").write_text("basicConstraints=critical,CA:TRUE\n")
+    signer = ["-CA", own, "-CAkey", key, "-preserve_dates", "-extfile", tmp_path / "more"]
+    assert openssl("x509", "-in", own, *signer, "-out", stored)
+    content = {"ca.crt": stored.read_bytes(), "ca.key": key.read_bytes(), "cluster": CLUSTER.encode()}
+    data = {name: base64.b64encode(text).decode() for name, text in content.items()}
+
+    async def whole() -> None:
+        async with scene(tmp_path) as found:
+            meta = metadata(Owner("demo", "shop", "u"), "demo-ca", annotations={naming.ANNOTATION_RENEW: "1"})
+            found.store.write(f"{SECRETS}/demo-ca", {"kind": "Secret", "data": data, "metadata": meta})
+            await found.authority.load(None)
+            old, _ = await found.issue()
+            await found.renew()
+            new, _ = await found.issue()
+
+            assert [is_trusted(shown, stored) for shown in (old, new)] == [True, True]
 
     asyncio.run(whole())
 
@@ -182,12 +218,12 @@ def test_an_authority_is_trusted_for_as_long_as_what_it_issued_is_valid(tmp_path
     assert next_change(2 * trusted, now=ends) == ends + 370 * DAY_SECONDS
 
 
-def company(directory: Path, *constraints: str) -> dict[str, str]:
+def company(directory: Path, *constraints: str, options: str = "-newkey rsa:2048") -> dict[str, str]:
     """A company's authority as cert-manager writes it into a Secret."""
     certificate, key = directory / "company.pem", directory / "company.key"
     usage = ["-addext", "keyUsage=critical,keyCertSign", *(f"-addext={each}" for each in constraints)]
-    made = ["-newkey", "rsa:2048", "-nodes", "-subj", "/CN=company", "-days", 90, "-keyout", key, "-out", certificate]
-    assert openssl("req", "-x509", *made, *usage)
+    made = ["-nodes", "-subj", "/C=DE/O=Größe, Inc./CN=company", "-days", 90, "-keyout", key, "-out", certificate]
+    assert openssl("req", "-x509", "-utf8", *options.split(), *made, *usage)
     contents = {"tls.crt": certificate.read_text(), "tls.key": key.read_text()}
     return {name: base64.b64encode(text.encode()).decode() for name, text in contents.items()}
 
@@ -225,6 +261,38 @@ def test_clients_that_trust_a_company_trust_the_lakebase_that_it_signs_for(tmp_p
 
             await found.authority.load(None)
             assert found.authority.is_due(MEMBER.name)
+
+    asyncio.run(whole())
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "-newkey ed25519",
+        "-newkey rsa-pss -pkeyopt rsa_keygen_bits:2048",
+        # `cryptography` announces that it will refuse this number, which old authorities have. Keep to a version that reads it.
+        pytest.param(
+            "-newkey ec -pkeyopt ec_paramgen_curve:P-384 -set_serial 0",
+            marks=pytest.mark.filterwarnings("ignore:Parsed a serial number"),
+        ),
+        "-newkey rsa:2048 -addext subjectKeyIdentifier=0102030405060708 -addext authorityKeyIdentifier=none -sha1",
+    ],
+)
+def test_a_company_may_have_any_common_kind_of_authority(tmp_path: Path, options: str) -> None:
+    """The identifier of its key is compared with what earlier operators have read with openssl."""
+
+    async def whole() -> None:
+        async with scene(tmp_path) as found:
+            await found.authority.load(COMPANY)
+            data = company(tmp_path, options=options)
+            found.store.write(f"{SECRETS}/company", {"kind": "Secret", "data": data, "metadata": {}})
+            shown, _ = await found.issue()
+
+            assert is_trusted(shown, tmp_path / "company.pem")
+            read = printed_by_openssl("x509", "-in", tmp_path / "company.pem", "-noout", "-ext", "subjectKeyIdentifier")
+            signer = found.authority.seen(()).signer
+            assert signer is not None
+            assert bytes.fromhex(signer.root_key_id).hex(":") == read.split()[-1].lower()
 
     asyncio.run(whole())
 
@@ -291,6 +359,11 @@ def test_a_roles_certificate_follows_the_authority_and_is_no_servers(tmp_path: P
                 assert data.keys() == {"ca.crt", "tls.crt", "tls.key", "tls.p12"}
                 shown.write_bytes(base64.b64decode(data["tls.crt"]))
                 assert subject_of(shown) == f"CN={common_name('shop')},OU=client,O={CLUSTER}"
+                (tmp_path / "p12").write_bytes(base64.b64decode(data["tls.p12"]))
+                stored = printed_by_openssl("pkcs12", "-in", tmp_path / "p12", "-passin", "pass:lakebase", "-nodes")
+                assert certificates_in(stored) == certificates_in(shown.read_text())
+                assert base64.b64decode(data["tls.key"]).decode() in stored
+                assert stored.count("friendlyName: user") == 2
                 before, (_, trusted) = trusted, await found.issue()
                 for authorities in (before, trusted):
                     chain = ["-CAfile", authorities, "-untrusted", shown, shown]
@@ -306,16 +379,19 @@ def test_a_roles_certificate_follows_the_authority_and_is_no_servers(tmp_path: P
     asyncio.run(whole())
 
 
-@pytest.mark.parametrize("is_there", [False, True])
-def test_a_lakebase_works_when_its_company_authority_cannot_sign(tmp_path: Path, is_there: bool) -> None:
-    """The company's Secret is missing, or its certificate allows no authority below it: the lakebase works, and its status names
+@pytest.mark.parametrize(
+    "extension",
+    ["", "basicConstraints=critical,CA:TRUE,pathlen:0", "basicConstraints=CA:FALSE", "1.2.3=critical,DER:0500"],
+)
+def test_a_lakebase_works_when_its_company_authority_cannot_sign(tmp_path: Path, extension: str) -> None:
+    """The company's Secret is missing, or clients would refuse an authority below it: the lakebase works, and its status names
     the problem.
     """
 
     async def whole() -> None:
         async with scene(tmp_path) as found:
-            if is_there:
-                data = company(tmp_path, "basicConstraints=critical,CA:TRUE,pathlen:0")
+            if extension:
+                data = company(tmp_path, extension)
                 found.store.write(f"{SECRETS}/company", {"kind": "Secret", "data": data, "metadata": {}})
             await found.authority.load(COMPANY)
             shown, trusts_own = await found.issue()
@@ -330,10 +406,10 @@ def test_a_lakebase_works_when_its_company_authority_cannot_sign(tmp_path: Path,
 @pytest.mark.promise("Clients can verify a compute by every name of its Services")
 def test_a_computes_certificate_has_every_name_of_the_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients with `sslmode=verify-full` accept only the name that they connect to, and any compute may become the primary."""
-    lakebase, path = environment().lakebase, os.environ["PATH"]
+    lakebase = environment().lakebase
     store = operator_scene.first_objects(tmp_path, monkeypatch)
     # The scene's engine and authority are stand-ins that issue nothing.
-    monkeypatch.setenv("PATH", f"{Path(lakebase).parent}:{path}")
+    monkeypatch.setenv("PATH", str(Path(lakebase).parent))
     store.remove(f"{SECRETS}/demo-ca")
 
     async def whole() -> None:

@@ -3,7 +3,6 @@
 The table is the one in docs/reference/certificates.md; the tests make the calls over the wire against running processes.
 """
 
-import asyncio
 import socket
 import ssl
 import struct
@@ -14,7 +13,7 @@ from typing import cast
 
 import pytest
 
-from lakebase_operator.platform.kubernetes.cross_signing import sign
+from lakebase_operator.platform.kubernetes.signatures import Issuer
 from lakebase_testing.admin import AdminClient, Json
 from lakebase_testing.certificates import Authority, Credentials
 from lakebase_testing.cluster import LocalCluster, Writer
@@ -192,7 +191,8 @@ def test_members_with_the_old_authority_accept_certificates_of_the_new_one() -> 
         assert cluster.authority is not None
         old = cluster.authority.directory
         newer = Authority(old / "newer", cluster.id)
-        signed = asyncio.run(sign(old, (newer.directory / "ca.pem").read_text(), old / "ca.pem", old / "ca.key"))
+        issuer = Issuer.load((old / "ca.pem").read_text(), (old / "ca.key").read_text())
+        signed = issuer.sign_authority((newer.directory / "ca.pem").read_text())
 
         def issue(role: str, name: str) -> Credentials:
             """Credentials that trust the old authority only, with a certificate of the new one."""

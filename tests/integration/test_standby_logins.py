@@ -12,7 +12,7 @@ from control_plane.clusters import demo
 from lakebase_operator.api.roles import Ensure
 from lakebase_operator.plan.operations.standby.step_types import LoginsReply
 from lakebase_operator.plan.roles_model import AuthorityNote
-from lakebase_operator.platform.kubernetes.cross_signing import root_key_id
+from lakebase_operator.platform.kubernetes.signatures import root_key_id
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.source_logins import compare_logins
 from lakebase_operator.postgres.connection import session
@@ -74,7 +74,7 @@ def test_authorities_match_if_they_have_the_same_root(tmp_path: Path) -> None:
     root = certificate("root")
     chains = (root, certificate("east", "root"), certificate("west", "root") + root, certificate("other"))
 
-    *same, other = (asyncio.run(root_key_id(tmp_path, chain)) for chain in chains)
+    *same, other = map(root_key_id, chains)
 
     assert len(set(same)) == 1
     assert other not in same

@@ -48,7 +48,7 @@ def test_hostnames_are_spelt_as_in_certificates(typed: str, meant: str) -> None:
     ],
 )  # fmt: skip
 def test_what_is_no_host_or_another_servers_is_refused(typed: str) -> None:
-    """A name ends up in openssl's configuration, and in a certificate that members and a company's clients trust."""
+    """A name ends up in a certificate that members and a company's clients trust."""
     with pytest.raises(ValueError, match=re.escape(repr(typed))):
         cluster(services={"hostnames": [typed]})
 

@@ -2,21 +2,21 @@
 
 from pathlib import Path
 
-from lakebase_operator.platform.programs import run
-
 PASSWORD = "lakebase"
 """The driver needs one (`sslpassword`). It protects nothing: the same key lies beside the keystore."""
+_KDF_ROUNDS = 2048
+"""The default of `openssl pkcs12`. More would only slow the operator and each connection."""
 
 
-async def keystore(certificate: Path, key: Path) -> bytes:
-    """Returns a PKCS #12 file, with the alias that the driver looks for. The key's directory must be private.
+def keystore(certificate: Path, key: Path) -> bytes:
+    """Returns a PKCS #12 file of a chain and its key, with the alias that the driver looks for. Raises: ValueError, OSError."""
+    # Most commands import this module, and none of them makes a keystore.
+    from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+    from cryptography.hazmat.primitives.serialization import PrivateFormat, load_pem_private_key, pkcs12
+    from cryptography.x509 import load_pem_x509_certificates
 
-    Raises: ProgramFailed, OSError.
-    """
-    made = key.with_suffix(".p12")
-    files = ["-in", str(certificate), "-inkey", str(key), "-out", str(made)]
-    try:
-        await run(["openssl", "pkcs12", "-export", *files, "-name", "user", "-passout", f"pass:{PASSWORD}"])
-        return made.read_bytes()
-    finally:
-        made.unlink(missing_ok=True)
+    own, *chain = load_pem_x509_certificates(certificate.read_bytes())
+    private_key = load_pem_private_key(key.read_bytes(), password=None)
+    assert isinstance(private_key, EllipticCurvePrivateKey), "`lakebase ca` makes no other keys"
+    encryption = PrivateFormat.PKCS12.encryption_builder().kdf_rounds(_KDF_ROUNDS).build(PASSWORD.encode())
+    return pkcs12.serialize_key_and_certificates(b"user", private_key, own, chain, encryption)

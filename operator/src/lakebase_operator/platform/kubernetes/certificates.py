@@ -23,18 +23,14 @@ from lakebase_operator.api.object_storage import SecretReference
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.plan.roles_model import SetClientCertificate
 from lakebase_operator.platform.admin_access import Credentials
+from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.java_keystore import keystore
 from lakebase_operator.platform.kubernetes import copied_namespace
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.cross_signing import (
-    Signer,
-    certificates_in,
-    for_clients_only,
-    lifetime,
-    sign,
-)
+from lakebase_operator.platform.kubernetes.cross_signing import Signer
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_left_over, name_taken
+from lakebase_operator.platform.kubernetes.signatures import Issuer, certificates_in
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.platform.programs import run
 from lakebase_operator.resources.client_tls import common_name
@@ -62,7 +58,7 @@ _SPARE_SECONDS = 30 * 86_400
 def next_change(trusted: str, now: int) -> int:
     """Returns when the authority is next rotated, or its predecessor dropped, in Unix seconds.
 
-    trusted: all trusted authorities in PEM, newest first. Raises: ValueError, ssl.SSLError if there is none.
+    trusted: all trusted authorities in PEM, newest first. Raises: ValueError if there is none.
     """
     if len(certificates_in(trusted)) > 1:
         return now + OVERLAP_SECONDS
@@ -86,7 +82,7 @@ class Authority:
         self._lakebase = lakebase
         self._directory = directory
         self._cluster_domain = cluster_domain
-        self._signer = Signer(writer.api, writer.owner.namespace, directory)
+        self._signer = Signer(writer.api, writer.owner.namespace)
         self._declared: SecretReference | None = None
         # The contents of the authority's Secret; empty until it is loaded or created.
         self._content: Mapping[str, str] = {}
@@ -171,7 +167,7 @@ class Authority:
         services: names of the Services that route to the member; kept: the authority outlives the lakebase, because the retained
         volumes accept only this authority; hostnames: the declared ones.
 
-        Raises: ApiFailed, ProgramFailed, OSError; CallRefused if a foreign Secret has the name.
+        Raises: ApiFailed, ProgramFailed, ValueError, OSError; CallRefused if a foreign Secret has the name.
         """
         async with self._lock:
             known = self._objects.get("Secret", self._owner.namespace, self._name)
@@ -209,7 +205,7 @@ class Authority:
         await self._writer.apply(new_object("Secret", meta, type="kubernetes.io/tls", data=data))
 
     async def ensure_for_branch(self, cluster: str, manifest: Manifest, services: Sequence[str], branch: Owner) -> None:
-        """Makes a certificate that is valid for one Branch only. Arguments and errors are those of `ensure`, and ValueError."""
+        """Makes a certificate that is valid for one Branch only. Arguments and errors are those of `ensure`."""
         if not manifest.branch:
             raise ValueError(f"{manifest.name}: a certificate without a branch would open the whole lakebase")
         if cluster != self.cluster():
@@ -241,9 +237,7 @@ class Authority:
                 changes = {"ca.crt": newest, "chain.crt": None}
             else:
                 made = await self._make(self.cluster())
-                signed = await sign(
-                    self._directory, made["ca.crt"], self._directory / "ca.pem", self._directory / "ca.key"
-                )
+                signed = self._own().sign_authority(made["ca.crt"])
                 changes = {"ca.crt": made["ca.crt"] + newest, "ca.key": made["ca.key"], "chain.crt": signed}
             meta = {
                 # Makes the write fail if the Secret has changed since it was read.
@@ -282,17 +276,20 @@ class Authority:
         issued, key = (self._directory / f"{name}.{end}" for end in ("pem", "key"))
         try:
             chain = certificates_in(issued.read_text())[1:]
-            own = await for_clients_only(issued, key, self._directory / "ca.pem", self._directory / "ca.key")
+            own = self._own().sign_for_client(issued.read_text())
             issued.write_text("".join([own, *chain]))
             files = {
                 "tls.crt": issued.read_bytes(),
                 "tls.key": key.read_bytes(),
-                "tls.p12": await keystore(issued, key),
+                "tls.p12": keystore(issued, key),
             }
         finally:
             issued.unlink()
             key.unlink()
         return {**files, "ca.crt": self._content["ca.crt"].encode()}
+
+    def _own(self) -> Issuer:
+        return Issuer.load(self._content["ca.crt"], self._content["ca.key"])
 
     def _credentials(self, authority: str) -> Credentials | None:
         files = [self._directory / name for name in (authority, f"{OPERATOR}.pem", f"{OPERATOR}.key")]
@@ -327,10 +324,9 @@ class Authority:
         scratch = self._directory / "new"
         shutil.rmtree(scratch, ignore_errors=True)
         await run([self._lakebase, "ca", "init", str(scratch), "--cluster", cluster])
-        own, key = scratch / "ca.pem", scratch / "ca.key"
+        own, key = (scratch / "ca.pem").read_text(), (scratch / "ca.key").read_text()
         # Lift the path length limit: Go clients would reject the longer chain once this authority signs its successor.
-        signed = await sign(scratch, own.read_text(), own, key, "basicConstraints=critical,CA:TRUE\n")
-        made = {"ca.crt": signed, "ca.key": key.read_text(), "cluster": cluster}
+        made = {"ca.crt": Issuer.load(own, key).sign_authority(own), "ca.key": key, "cluster": cluster}
         shutil.rmtree(scratch)
         return made
 
@@ -364,7 +360,7 @@ class Authority:
         (self._directory / "ca.key").write_text(content["ca.key"])
         if not self._content:
             # The signer was not tested with this authority.
-            self._signer = Signer(self._api, self._owner.namespace, self._directory)
+            self._signer = Signer(self._api, self._owner.namespace)
         # The operator's certificate is from the previous authority: keep it marked as due in case issuing fails.
         self._content, self._renew_after = content, 0
         self._renew_after = await self._issue(OPERATOR, OPERATOR, ())

@@ -3,9 +3,9 @@
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.plan.operations.standby.step_types import CompareLogins, LoginsReply
-from lakebase_operator.platform.kubernetes.cross_signing import root_key_id
 from lakebase_operator.platform.kubernetes.login_secrets import stored_passwords
 from lakebase_operator.platform.kubernetes.parts import Parts
+from lakebase_operator.platform.kubernetes.signatures import root_key_id
 from lakebase_operator.platform.kubernetes.watch_cache import texts_of
 from lakebase_operator.platform.source_logins import compare_logins
 from lakebase_operator.resources.kubernetes.meta import metadata, new_object
@@ -22,6 +22,6 @@ async def compare_with_source(parts: Parts, spec: ClusterSpec, step: CompareLogi
     authority = ""
     if spec.certificate_authority is not None:
         signer = await api.get("Secret", owner.namespace, spec.certificate_authority.secret_name)
-        authority = await root_key_id(parts.settings.directory / owner.uid, texts_of(signer).get("tls.crt", ""))
+        authority = root_key_id(texts_of(signer).get("tls.crt", ""))
     own = stored_passwords(await parts.logins.read(spec))
     return await compare_logins(texts_of(kept).get("logins", ""), spec, own, parts.role_secrets.read, authority)

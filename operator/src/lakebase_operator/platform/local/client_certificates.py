@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-import shutil
 from pathlib import Path
 
 from lakebase_operator import naming
@@ -40,7 +39,7 @@ class ClientCertificates:
         return {name: self._due_ms(place) for name, place in places.items() if (place / _MARK).exists()}
 
     async def set(self, step: SetClientCertificate) -> None:
-        """Carries out the step. Raises: ProgramFailed, OSError."""
+        """Carries out the step. Raises: ProgramFailed, ValueError, OSError."""
         target = self._directory / naming.client_certificate(self._name, step.name)
         draft = self._directory / ".client-cert.0.new"
         if not step.is_wanted:
@@ -73,11 +72,8 @@ class ClientCertificates:
             (into / f"{name}.pem").rename(into / "tls.crt"),
             (into / f"{name}.key").rename(into / "tls.key"),
         )
-        # Only Java needs the keystore, and nothing else on one machine needs openssl.
-        if shutil.which("openssl"):
-            content = await keystore(certificate, key)
-            (into / "tls.p12").touch(mode=0o600)
-            (into / "tls.p12").write_bytes(content)
+        (into / "tls.p12").touch(mode=0o600)
+        (into / "tls.p12").write_bytes(keystore(certificate, key))
 
     def _due_ms(self, place: Path) -> int:
         """Returns the renewal time; 0 if a file is missing, or the lakebase has another authority now."""
