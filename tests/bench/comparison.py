@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from bench import usage
+from bench import kernel_events, usage
 from bench.jobs import ORDINARY, TABLES, Job, Size, make_tables
 from bench.report import RESULTS, Row, compare
 from bench.systems import RIG, System
@@ -131,12 +131,13 @@ class Comparison:
                 job.run(system, replace(size, seconds=max(2, size.seconds // 2)))
                 system.wait_replayed()
             start, before = system.flush(), system.usage()
-            begun, idle_before = time.monotonic(), _idle_seconds()
-            done = job.run(system, size)
-            busy = 1 - (_idle_seconds() - idle_before) / (time.monotonic() - begun)
-            late = system.catch_up()
-            system.settle()
-            members = {member: used - before[member] for member, used in system.usage().items()}
+            with kernel_events.counting(system.processes()) as events:
+                begun, idle_before = time.monotonic(), _idle_seconds()
+                done = job.run(system, size)
+                busy = 1 - (_idle_seconds() - idle_before) / (time.monotonic() - begun)
+                late = system.catch_up()
+                system.settle()
+            members = {one: used - before[one] + events.get(one, Usage()) for one, used in system.usage().items()}
             rate = done.amount / (done.seconds + late)
             result = Result(done.amount, rate, done.seconds, late, busy, done.p99_ms, system.flush() - start, members)
             self.results[contender, name].append(result)
@@ -166,8 +167,10 @@ def _words(what: str, ours: str, reference: str) -> str:
 def _summary(result: Result, job: Job) -> str:
     used = sum(result.members.values(), Usage())
     p99 = "" if result.p99_ms is None else f", p99 {result.p99_ms:.1f} ms"
+    events = f", {used.system_calls:,.0f} system calls, {used.wake_ups:,.0f} wake-ups" if used.system_calls else ""
     return (
         f"{result.rate:.1f} {job.unit} in {result.seconds:.1f} + {result.catching_up_seconds:.1f} s{p99}; "
         f"cores {result.busy_share:.0%} busy, "
-        f"CPU {used.cpu_seconds:.1f} s, WAL {result.wal_bytes / 1e6:.0f} MB, disks {used.disk_bytes / 1e6:.0f} MB"
+        f"amount {result.amount:,.0f}, CPU {used.cpu_seconds:.1f} s{events}, "
+        f"WAL {result.wal_bytes / 1e6:.0f} MB, disks {used.disk_bytes / 1e6:.0f} MB"
     )

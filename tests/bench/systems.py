@@ -44,6 +44,8 @@ from lakebase_testing.waiting import hold, wait_for
 JOB_SECONDS_MAX = 3600
 # Among the members, the name of the programs that imitate disks and zones.
 RIG = "the rig itself"
+# Follows a compute's name where its PostgreSQL is counted apart from its agent.
+_POSTGRES = " PostgreSQL"
 SAFEKEEPERS = [naming.safekeeper(NAME, member) for member in range(3)]
 # For both systems. An automatic VACUUM would land in any job.
 _SETTINGS = {"shared_buffers": "256MB", "autovacuum": "off"}
@@ -130,15 +132,22 @@ class System(ABC):
             replica.execute("checkpoint")
 
     def usage(self) -> dict[str, Usage]:
-        """Returns the counters of each member."""
-        found = {name: self._used(name, pid, *procfs.descendants(pid)) for name, pid in self._members().items()}
+        """Returns the counters of each group of `processes`."""
+        found = {name: self._used(name, *pids) for name, pids in self.processes().items()}
         return found | ({RIG: self._rig.own_usage()} if self._rig else {})
+
+    def processes(self) -> dict[str, list[int]]:
+        """Returns the processes of each member."""
+        return {name: [pid, *procfs.descendants(pid)] for name, pid in self._members().items()}
 
     def _is_replayed(self, end: int) -> bool:
         return all(number(replica, "select pg_last_wal_replay_lsn() - '0/0'") >= end for replica in self.replicas)
 
     def _used(self, member: str, *pids: int) -> Usage:
         used = of_processes(pids)
+        if self._rig and member.endswith(_POSTGRES):
+            # The rig counts a whole volume, and its bytes stand in the agent's line.
+            return Usage(used.cpu_seconds)
         return self._rig.counted(member, pids[0], used) if self._rig else used
 
     @abstractmethod
@@ -259,6 +268,14 @@ class Lakebase(System):
         """The archive has a segment when one safekeeper has stored it. The others may still have work with it."""
         self._wait_quiet(*SAFEKEEPERS)
         super().settle()
+
+    def processes(self) -> dict[str, list[int]]:
+        """A compute has two groups: its agent, and its PostgreSQL."""
+        groups: dict[str, list[int]] = {}
+        for name, (first, *others) in super().processes().items():
+            is_compute = name in (self._primary_name, *self._replica_names)
+            groups |= {name: [first], name + _POSTGRES: others} if is_compute else {name: [first, *others]}
+        return groups
 
     def begin_checkpoint(self, seconds: float) -> None:
         """Makes a whole checkpoint: those of a compute have no pauses."""

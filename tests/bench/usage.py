@@ -1,4 +1,4 @@
-"""What each member of a system has used: processor time, memory and bytes. Knows nothing about what the members are."""
+"""What each member of a system has used: processor time, memory, bytes and kernel events. Knows nothing about what the members are."""
 
 import os
 from collections.abc import Iterable, Mapping
@@ -19,6 +19,9 @@ class Usage:
     """Sent to other zones."""
     s3_bytes: float = 0
     """Sent and received."""
+    system_calls: float = 0
+    wake_ups: float = 0
+    """How often one of its threads went to sleep. `kernel_events.py` counts these and the system calls."""
 
     def __add__(self, other: "Usage") -> "Usage":
         return Usage(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))
@@ -64,8 +67,10 @@ def resident_kib(pid: int, *, peak: bool = False) -> float:
 
 def table(members: Mapping[str, Usage]) -> list[str]:
     """Returns a line for each member, and one for their sum."""
-    lines = [f"{'':22}{'CPU s':>9}{'read MB':>10}{'written MB':>12}{'zone MB':>10}{'S3 MB':>10}"]
+    headings = ("CPU s", "system calls", "wake-ups", "read MB", "written MB", "zone MB", "S3 MB")
+    lines = [" " * 26 + "".join(f"{heading:>13}" for heading in headings)]
     for name, used in [*members.items(), ("all", sum(members.values(), Usage()))]:
-        read, written, zone, s3 = (count / 1e6 for count in astuple(used)[1:])
-        lines.append(f"{name:22}{used.cpu_seconds:9.2f}{read:10.1f}{written:12.1f}{zone:10.1f}{s3:10.1f}")
+        sizes = (used.read_bytes, used.written_bytes, used.zone_bytes, used.s3_bytes)
+        megabytes = "".join(f"{size / 1e6:13.1f}" for size in sizes)
+        lines.append(f"{name:26}{used.cpu_seconds:13.2f}{used.system_calls:13,.0f}{used.wake_ups:13,.0f}{megabytes}")
     return lines
