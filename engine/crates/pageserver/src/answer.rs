@@ -166,7 +166,7 @@ pub async fn until_ingested_within(owner: &Owner, lsn: Lsn, limit: Duration) -> 
     if owner.positions.ingested() >= lsn {
         return Ok(());
     }
-    owner.demand.want(lsn, owner.positions.ingested());
+    let _waiting = owner.demand.want(lsn, owner.positions.ingested());
     let arrived =
         owner.tasks.until_some(|| (owner.positions.ingested() >= lsn || owner.tasks.is_stopping()).then_some(()));
     let (arrived, passed) = (std::pin::pin!(arrived), std::pin::pin!(driver::sleep(limit)));

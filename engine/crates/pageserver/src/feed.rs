@@ -9,7 +9,7 @@ use std::{
 };
 
 use driver::{Closer, Connection, Writer};
-use futures_util::{StreamExt, future::Either, stream::FuturesUnordered};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use identity::{Call, NotAllowed, Role};
 use pgtypes::{FrameSummary, Instant, Lsn, Term};
 use transport::Destination;
@@ -42,7 +42,8 @@ const FRESH: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// How often the safekeeper is told this shard's progress, while there is some.
+/// How often the safekeeper is told this shard's progress, while there is some. While a reader waits for WAL, it is told at once,
+/// and then sends further commits without gathering them.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often the progress is repeated when it has not changed. After some seconds without a message the safekeeper considers this
@@ -453,11 +454,9 @@ async fn tell_progress(owner: Rc<Owner>, mut writer: Writer, closed: Rc<Cell<boo
             return;
         }
         told = Some(progress);
-        let ended = std::pin::pin!(owner.tasks.until_some(|| closed.get().then_some(())));
-        let slept = std::pin::pin!(driver::sleep(PROGRESS_INTERVAL));
-        if let Either::Left(_) = futures_util::future::select(ended, slept).await {
-            return;
-        }
+        let is_urgent = owner.tasks.until_some(|| (closed.get() || owner.demand.is_reader_waiting()).then_some(()));
+        // Either way, the loop then looks at the connection and the progress again.
+        let _elapsed = driver::timeout(PROGRESS_INTERVAL, is_urgent).await;
     }
 }
 

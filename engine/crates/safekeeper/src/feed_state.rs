@@ -235,6 +235,12 @@ impl Membership {
         }
     }
 
+    /// Whether the page server has reported that it has taken in all that it was sent.
+    pub(crate) fn has_confirmed_all(&self) -> bool {
+        let subscribers = self.feeds.subscribers.borrow();
+        subscribers.get(&self.number).is_some_and(|subscriber| subscriber.received_lsn >= subscriber.sent_lsn)
+    }
+
     /// The page server was sent everything up to `summary`'s position.
     pub(crate) fn sent(&self, summary: &FrameSummary) {
         self.update(|subscriber| subscriber.sent_lsn = summary.record_end);

@@ -27,6 +27,13 @@ use crate::{
 /// A page server receives something at least this often. After 5 such times without anything, it gives this safekeeper up.
 const HEARTBEAT: Duration = Duration::from_millis(200);
 
+/// After a batch, further commits gather for at most this long ([`gather`]). A page server thus wakes 50 times a second, and not
+/// for each commit.
+const GATHER_LIMIT: Duration = Duration::from_millis(20);
+
+/// This much WAL is worth a batch at once, so that gathering does not slow a load.
+const GATHERED_BYTES: u64 = 256 << 10;
+
 /// How long a page server waits until its ownership is durable. On a full disk that may take longer: the page server then tries
 /// again.
 const REGISTRATION_LIMIT: Duration = Duration::from_secs(10);
@@ -293,7 +300,30 @@ async fn send_all(
             return None;
         }
         membership.sent(&summary);
+        gather(log, session, membership, subscription, sent.term, summary.record_end).await;
     }
+}
+
+/// Lets small commits after `sent_lsn` gather for one batch, unless the page server confirms all that it was sent. It does so at
+/// once while a reader waits for WAL, and otherwise ten times a second.
+async fn gather(
+    log: &LogRunner,
+    session: &Session,
+    membership: &Membership,
+    subscription: Subscription,
+    term: Term,
+    sent_lsn: Lsn,
+) {
+    let is_due = |machine: &logstore::Log| {
+        let acceptor = machine.acceptor();
+        let is_due = membership.has_confirmed_all()
+            || acceptor.readable_until() >= sent_lsn.advance(GATHERED_BYTES)
+            || acceptor.state().ballot.term != term
+            || is_over(log, session, subscription);
+        is_due.then_some(())
+    };
+    // The caller sends what has gathered, whether the time is over or the batch is due.
+    let _elapsed = driver::timeout(GATHER_LIMIT, log.until(is_due)).await;
 }
 
 /// Waits until there is something to do, at most until a heartbeat is due.

@@ -208,6 +208,28 @@ fn shards_are_fed(name: &str, variant: Variant) {
     assert_eq!(json!(end.bytes_since(START)), status["feed"]["received_lag_bytes"]);
 }
 
+/// A page server that confirms nothing has no reader that waits. The bound holds on a machine of any speed.
+#[test]
+fn small_commits_gather_for_one_batch_in_20_ms() {
+    let cluster = Cluster::new("feed-gather", Variant::default());
+    let mut writer = Writer::elect(&cluster, 1);
+    let begun = Instant::now();
+    let mut subscriber = Subscriber::connect(&cluster.safekeepers[1], 0, 1, beginning());
+    for _ in 0..200 {
+        writer.commit(100);
+    }
+    let end = settle(&cluster, &mut writer);
+
+    let mut batches = 0;
+    while subscriber.position < end {
+        subscriber.next().unwrap();
+        batches += 1;
+    }
+    // The first batch only confirms the registration, and the second waits for nothing.
+    let batches_max = 2 + begun.elapsed().as_millis() / 20;
+    assert!(batches <= batches_max, "{batches} batches, and at most {batches_max} are allowed");
+}
+
 #[test]
 fn each_shard_receives_its_records() {
     shards_are_fed("feed", Variant::default());
