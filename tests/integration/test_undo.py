@@ -25,6 +25,7 @@ from lakebase_testing.undoing import (
     ROLES,
     WAITS,
     commit,
+    delete_previews,
     empty_application,
     rows,
     stored,
@@ -34,7 +35,7 @@ from lakebase_testing.undoing import (
 from lakebase_testing.waiting import wait_for
 
 NEGATIVE = 'value for domain "amount" violates check constraint "amount_check"'
-REFUSED = ("dropped", "altered", "renewed", "widened", "always", "secured")
+REFUSED = ("dropped", "altered", "renewed", "narrowed", "always", "secured")
 
 
 @pytest.fixture(scope="module")
@@ -118,7 +119,7 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
     present, still_wrong = rows(owner, everything), "SELECT * FROM swapped WHERE v <> id ORDER BY id"
 
     refusal = stored(lakebase).command("revert", xid, check=False).stderr
-    stopped = lakebase.command("revert", xid, "--apply", "--except=of_b", check=False)
+    stopped = lakebase.command("revert", xid, "--apply", "--whole-rows", "--except=of_b", check=False)
 
     assert "public.bag belongs to a, public.of_b belongs to b" in refusal
     assert stopped.returncode == 1
@@ -138,7 +139,9 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
     }
 
     owner.execute("BEGIN; UPDATE p SET v = 'meanwhile' WHERE id = 2")
-    with lakebase.spawn("revert", xid, "--apply", "--skip-conflicts", "--except=of_b", "--json") as command:
+    with lakebase.spawn(
+        "revert", xid, "--apply", "--whole-rows", "--skip-conflicts", "--except=of_b", "--json"
+    ) as command:
         wait_for("the revert to wait for the row", lambda: command.poll() is not None or value(owner, WAITS), 300)
         owner.execute("COMMIT")
         told, errors = command.communicate()
@@ -254,8 +257,18 @@ CREATE TABLE ev_30 PARTITION OF ev FOR VALUES FROM (30) TO (31)
 """
 
 
+def all_rows(connection: Connection) -> dict[object, list[tuple[object, ...]]]:
+    """Returns the rows of each table of the schema `public`, as text."""
+    tables = rows(
+        connection,
+        "SELECT format('public.%I', tablename) FROM pg_tables WHERE schemaname = 'public'",
+    )
+    return {table: rows(connection, f"SELECT t::text FROM {table} t ORDER BY 1") for (table,) in tables}
+
+
 def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: LocalLakebase, app: Connection) -> None:
     """The preview and a rehearsal on a branch find the same as the revert, and neither commits anything to the lakebase.
+    The statements of `--sql` have the same result, too.
 
     Regressions: each of these tables failed the whole revert, or got wrong values. The records stopped logical subscribers.
     """
@@ -272,6 +285,7 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
         rehearsed = rehearsal.command("revert", *arguments, "--apply", "--json").stdout
         lakebase.command("branch", "--name", "rehearsal", "--delete")
         previewed = lakebase.command("revert", *arguments, "--json").stdout
+        statements = lakebase.command("revert", *arguments, "--sql").stdout
         assert (
             rows(
                 admin,
@@ -281,7 +295,14 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
         )
         assert [it for (it,) in rows(admin, decoded) if str(it).startswith("table")] == []
 
+        admin.execute(statements.removesuffix("COMMIT;\n").encode())
+        by_statements = all_rows(admin)
+        admin.execute("ROLLBACK")
+
         told = lakebase.command("revert", *arguments, "--apply").stdout
+
+        assert all_rows(admin) == by_statements
+        assert delete_previews(lakebase) == []
 
         schemas = {str(it).split(".")[0] for (it,) in rows(admin, decoded) if str(it).startswith("table")}
         published = rows(admin, f"SELECT FROM pg_publication_tables WHERE schemaname = 'recovered_{xid}'")
@@ -315,6 +336,72 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
     assert rows(app, "TABLE ev ORDER BY year") == [(20,), (40,), (50,)]
     commit(app, told.partition("run:\n")[2])
     assert rows(app, """INSERT INTO "Serial's" DEFAULT VALUES RETURNING id""") == [(6,)]
+
+
+BUSY = """
+CREATE TYPE mood AS ENUM ('glad', 'sad');
+CREATE TABLE users (id int PRIMARY KEY, email text, mood mood, logins int, updated int);
+INSERT INTO users SELECT n, 'u' || n, 'glad', 0, 0 FROM generate_series(1, 5) n;
+CREATE TABLE spans (id int PRIMARY KEY, low int, high int, CHECK (low < high)); INSERT INTO spans VALUES (1, 5, 9), (2, 5, 9);
+CREATE TABLE sums (n int PRIMARY KEY); INSERT INTO sums VALUES (2), (3), (12);
+CREATE TABLE terms (id int PRIMARY KEY, a int, b int, n int GENERATED ALWAYS AS (a + b) STORED REFERENCES sums);
+INSERT INTO terms VALUES (1, 1, 1);
+CREATE TABLE bag (v text, n int); INSERT INTO bag VALUES ('a', 1), ('a', 2)
+"""
+
+
+def test_later_changes_of_other_columns_and_added_columns_stay(lakebase: LocalLakebase, app: Connection) -> None:
+    """Unless the mixed row would break a constraint, or no key identifies it. An outdated preview's rows are not used."""
+    commit(app, BUSY)
+    xid = commit(
+        app,
+        "DELETE FROM users WHERE id = 5; UPDATE users SET email = E'it''s\\n', updated = 1",
+        "UPDATE spans SET low = 0; UPDATE terms SET a = 2; UPDATE bag SET v = 'b'",
+    )
+    commit(
+        app,
+        "UPDATE users SET logins = 1 WHERE id = 1; UPDATE users SET logins = 1, updated = 2 WHERE id = 2",
+        "UPDATE spans SET high = 1 + 5 * (id - 1); UPDATE terms SET b = 10; UPDATE bag SET n = 3 WHERE n = 2",
+    )
+
+    told = stored(lakebase).command("revert", xid).stdout
+
+    assert "public.users: 4 rows can go back, 3 of them in the columns email, updated; 1 cannot" in told
+    assert "\n      id 3    email E'it''s\\x0a' → 'u3', updated 1 → 0\n" in told
+    assert "\n      id 5    comes back: email 'u5', mood 'glad', logins 0, updated 0\n" in told
+    assert "\n    Later transactions also changed the column updated. With --keep-column" in told
+
+    commit(
+        app,
+        "ALTER TYPE mood RENAME VALUE 'glad' TO 'happy'",
+        "ALTER TABLE users ADD number int GENERATED ALWAYS AS IDENTITY UNIQUE, ADD twice int GENERATED ALWAYS AS (id * 2) STORED",
+        "ALTER TABLE bag ADD tags text[] DEFAULT '{a,b}'",
+    )
+    commit(app, "ALTER TABLE users ADD city text; UPDATE users SET city = 'Oslo' WHERE id = 3")
+    numbers = [number for (number,) in rows(app, "SELECT number FROM users ORDER BY id")]
+
+    told = lakebase.command("revert", xid, "--apply", "--skip-conflicts", "--keep-column=Updated", "--json").stdout
+
+    assert rows(app, "TABLE users ORDER BY id") == [
+        (1, "u1", "happy", 1, 1, numbers[0], 2, None),
+        (2, "u2", "happy", 1, 2, numbers[1], 4, None),
+        (3, "u3", "happy", 0, 1, numbers[2], 6, "Oslo"),
+        (4, "u4", "happy", 0, 1, numbers[3], 8, None),
+        (5, "u5", "happy", 0, 0, 5, 10, None),
+    ]
+    assert rows(app, "TABLE spans ORDER BY id") == [(1, 0, 1), (2, 5, 6)]
+    assert rows(app, "TABLE bag ORDER BY n") == [("a", 1, ["a", "b"]), ("b", 3, ["a", "b"])]
+    assert conflicts_of(told) == {
+        "public.bag": {("(a,2,)", "changed or deleted since")},
+        "public.spans": {("(1,5,9)", 'new row for relation "spans" violates check constraint "spans_check"')},
+        "public.terms": {("(1,1,1,2)", "a generated column would not get its earlier value")},
+    }
+    # Scripts rely on these keys.
+    outcome = json.loads(told)
+    assert (outcome["transaction"], outcome["database"]) == (int(xid), "app")
+    assert {"tables", "leftOut", "catalogs", "revertedBy", "statements"} <= outcome.keys()
+    assert {"table", "rows", "conflicts", "conflictingRows"} <= outcome["tables"][0].keys()
+    assert outcome["tables"][0]["conflictingRows"][0].keys() == {"reason", "before", "after"}
 
 
 # Every comparison of two keys draws a number from the sequence `comparisons`.
@@ -610,7 +697,7 @@ def spoil(connection: Connection, schema: str, *statements: str) -> str:
     )
     commit(
         connection,
-        "ALTER TABLE widened ADD m int; ALTER TABLE secured ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+        "ALTER TABLE narrowed DROP n; ALTER TABLE secured ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
     )
     return xid
 
@@ -644,7 +731,7 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase) -
         assert named == {"cron.job", "public.unlogged", *(f"one.{name}" for name in REFUSED)}
         assert "\n  cron.job: the transaction changed pg_cron jobs" in errors
         assert "\n  the transaction changed large objects" in errors
-        assert "  two.plain: 1 row can go back\n" in preview
+        assert "  two.plain: 1 row can go back, in the column n\n      n 2 → 1\n" in preview
         assert "It also ran DDL" in preview
         assert rows(connection, "TABLE one.plain UNION ALL TABLE two.plain") == [(2,), (2,)]
         commit(connection, "DROP EXTENSION pg_cron; DROP TABLE public.unlogged; DROP SCHEMA one, two CASCADE")

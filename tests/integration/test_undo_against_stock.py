@@ -2,11 +2,14 @@
 
 import json
 import re
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 from random import Random
+from threading import Event
 
 import psycopg
 import pytest
@@ -14,8 +17,12 @@ from psycopg import Connection
 
 import lakebase as api
 from lakebase_operator.cli.local.target import LocalTarget
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.verbs.undo.choices import Choices
+from lakebase_operator.cli.verbs.undo.logins import Confined
+from lakebase_operator.cli.verbs.undo.revert import take_back
 from lakebase_operator.platform.local.branches import read_branch
-from lakebase_testing import drawn_mistakes, mistakes
+from lakebase_testing import drawn_histories, drawn_mistakes, mistakes
 from lakebase_testing.documents import TOP, blocks
 from lakebase_testing.drawn_mistakes import Draw
 from lakebase_testing.local import LocalBranch, LocalLakebase
@@ -34,7 +41,7 @@ from lakebase_testing.undoing import (
     superuser,
     tidy_lakebase,
 )
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.waiting import hold, wait_for
 
 # A table with everything that its copy lacks, and with names and texts that careless printing would change.
 INVOICES = r"""
@@ -382,6 +389,134 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
 
         assert mistakes.contents(connection) == expected
         assert reads == (0 if is_by_wal else 10)
+
+
+@contextmanager
+def visitors(lakebase: LocalLakebase) -> Generator[dict[int, int]]:
+    """Two clients raise the `visits` of the busy members, also through a failover. Yields the last value of each row."""
+    visits, has_ended = dict[int, int](), Event()
+
+    def visit(ids: range) -> None:
+        connection: Connection | None = None
+        for visit in count(1):
+            row = ids[visit % len(ids)]
+            # A write without an answer is repeated, so the last value is known.
+            while visits.get(row) != visit:
+                try:
+                    connection = connection or psycopg.connect(lakebase.dsn(), autocommit=True, connect_timeout=10)
+                    connection.execute("UPDATE members SET visits = %s WHERE id = %s", (visit, row))
+                    visits[row] = visit
+                except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
+                    connection = None
+                    assert time.monotonic() < deadline
+                    hold(0.1)
+            if has_ended.wait(0.02):
+                break
+        assert connection is not None
+        connection.close()
+
+    deadline = time.monotonic() + 900
+    with ThreadPoolExecutor() as threads:
+        clients = [threads.submit(visit, drawn_histories.BUSY_IDS[first::2]) for first in range(2)]
+        try:
+            yield visits
+        finally:
+            has_ended.set()
+        for client in clients:
+            client.result()
+
+
+def members(connection: Connection) -> dict[int, dict[str, object]]:
+    """Returns the rows of `drawn_histories.SCHEMA` by their IDs."""
+    found = connection.execute("SELECT id, to_jsonb(m) || jsonb_build_object('notes', notes::text) FROM members m")
+    return dict(found.fetchall())
+
+
+def judge_history(lakebase: LocalLakebase, stock: StockServer, seed: int, *, fails_over: bool) -> None:
+    """Reverts the mistakes of a drawn history as one. Each row must be that of stock PostgreSQL, or a named conflict."""
+    random, target, person = Random(seed), LocalTarget(lakebase.directory), Person(0.02)
+    history = drawn_histories.draw_history(random, 3 + seed % 3)
+    conflicting = drawn_histories.conflicting_ids(history)
+    assert conflicting, "the draw has no conflict"
+
+    def apart_from_visits() -> list[tuple[object, ...]]:
+        with lakebase.connect() as connection:
+            return rows(connection, "SELECT (to_jsonb(m) - 'visits')::text FROM members m ORDER BY id")
+
+    with lakebase.connect() as connection:
+        commit(connection, drawn_histories.SCHEMA)
+    with visitors(lakebase) as visits:
+        with lakebase.connect() as connection:
+            xids = [int(commit(connection, *transaction.statements)) for transaction in history]
+        wrong = [xid for xid, transaction in zip(xids, history, strict=True) if transaction.is_wrong]
+        typed_ids, spoiled = random.sample(wrong, len(wrong)), apart_from_visits()
+        stored(lakebase)
+        preview = take_back(target, person, typed_ids, Choices())
+        if fails_over:
+            lakebase.command("failover", "--force")
+        known, earlier_visits = set(past_branches(lakebase)), dict(visits)
+
+        stopped = take_back(target, person, typed_ids, Choices(applies=True))
+        assert (stopped.reverted_by, apart_from_visits()) == (None, spoiled), "none of the mistakes may go back"
+        assert set(past_branches(lakebase)) <= known, "the preview has the rows"
+        outcome = take_back(target, person, typed_ids, Choices(applies=True, skips_conflicts=True))
+        assert visits != earlier_visits
+
+    with stock.connect("postgres") as judge, judge.transaction(force_rollback=True):
+        right = (statement for it in history if not it.is_wrong for statement in it.statements)
+        visiting = (f"UPDATE members SET visits = {visit} WHERE id = {row}" for row, visit in visits.items())
+        commit(judge, drawn_histories.SCHEMA, *right, *visiting)
+        expected = members(judge)
+    with lakebase.connect() as connection:
+        found = members(connection)
+        views = " UNION ".join(
+            f"SELECT (coalesce(before, after)::members).id FROM recovered_{it}.conflicts" for it in wrong
+        )
+        assert {row for (row,) in rows(connection, views)} == conflicting, "the conflicts"
+    for row in set(drawn_histories.IDS) - conflicting:
+        assert found.get(row) == expected.get(row), "a row without a conflict"
+    last = drawn_histories.last_right_values(history) | {(row, "visits"): visit for row, visit in visits.items()}
+    assert {(row, name): found[row][name] for row, name in last} == last, "the later writes"
+    counts = [
+        [(it.transaction, it.rows, it.conflicts, it.columns) for it in each.tables] for each in (preview, outcome)
+    ]
+    assert counts[0] == counts[1]
+    assert outcome.transactions == tuple(wrong)
+
+
+@pytest.mark.promise("A revert takes back one transaction, and keeps all others")
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 12))])
+@pytest.mark.usefixtures("app")
+def test_several_mistakes_go_back_by_columns_as_one(lakebase: LocalLakebase, stock: StockServer, seed: int) -> None:
+    """Right transactions commit between them in the same rows, and clients write all the time. Even seeds have a failover."""
+    judge_history(lakebase, stock, seed, fails_over=seed % 2 == 0)
+
+
+PLANTED_BUGS = {
+    "a later write of the same column is overwritten": ("t.clashes = '{}'", "true", "the conflicts"),
+    "a later write of another column is lost": ("THEN t.", "THEN (s.old).", "a row without a conflict"),
+    "a later mistake counts as a conflict": ("(writer, moment)\n", "(writer, moment) WHERE false\n", "the conflicts"),
+    "each mistake is committed alone": ("SAVEPOINT trial", "COMMIT AND CHAIN; SAVEPOINT trial", "none of the mistakes"),
+}
+"""A part of the revert's statements, what replaces it, and the assertion that must fail."""
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("bug", PLANTED_BUGS)
+@pytest.mark.usefixtures("app")
+def test_planted_bug_is_noticed(
+    lakebase: LocalLakebase, stock: StockServer, monkeypatch: pytest.MonkeyPatch, bug: str
+) -> None:
+    """The judge of the test above can fail."""
+    (right, wrong, assertion), send = PLANTED_BUGS[bug], Confined.send
+
+    def spoil(session: Confined, statements: str) -> None:
+        send(session, statements.replace(right, wrong))
+
+    monkeypatch.setattr(Confined, "send", spoil)
+
+    with pytest.raises(AssertionError, match=f"^{assertion}"):
+        judge_history(lakebase, stock, 0, fails_over=False)
 
 
 SEEDS_IN_CI = {drawn_mistakes.pagila: (6,), drawn_mistakes.generated: (4,)}

@@ -1,11 +1,14 @@
 """A lakebase and its sessions, for the tests of `revert` and `recover`."""
 
+import time
 from collections.abc import Generator
 from contextlib import contextmanager
 
 import psycopg
 from psycopg import Connection
 
+from lakebase_operator import naming
+from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import value
 from lakebase_testing.waiting import wait_for
@@ -27,11 +30,12 @@ END $$
 
 @contextmanager
 def tidy_lakebase() -> Generator[LocalLakebase]:
-    """Yields a lakebase. At the end, every command must have deleted its branches and its roles."""
+    """Yields a lakebase. At the end, every command must have deleted its roles, and its branches but for previews."""
     with LocalLakebase(parameters=PARAMETERS) as lakebase:
         yield lakebase
         with superuser(lakebase) as connection:
             assert rows(connection, f"SELECT rolname {ROLES}") == []
+        delete_previews(lakebase)
         wait_for("the branches to be removed", lambda: not past_branches(lakebase), 120)
 
 
@@ -42,6 +46,20 @@ def empty_application(lakebase: LocalLakebase) -> Generator[Connection]:
         connection.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION pg_database_owner")
     with lakebase.connect() as connection:
         yield connection
+    delete_previews(lakebase)
+
+
+def delete_previews(lakebase: LocalLakebase) -> list[str]:
+    """Deletes the branches that previews have kept, and returns their names. Each must be about to expire by itself."""
+    branches, names = LocalTarget(lakebase.directory).branches, list[str]()
+    for name in past_branches(lakebase):
+        if (found := branches.find(name)) and naming.ANNOTATION_PREVIEW in found.annotations:
+            expires_after_ms = branches.read(name).spec.expires_after
+            assert expires_after_ms is not None
+            assert found.created_ms + expires_after_ms <= (time.time() + 15 * 60) * 1000
+            branches.mark_deleted(name)
+            names.append(name)
+    return names
 
 
 def past_branches(lakebase: LocalLakebase) -> list[str]:

@@ -24,6 +24,7 @@ from lakebase_operator.cli.target import FoundBranch, Target, only_lakebase
 from lakebase_operator.cli.verbs import branch
 from lakebase_operator.cli.verbs.branch_diff import schema_diff
 from lakebase_operator.cli.verbs.history import Wanted, read_history
+from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.outcome import Outcome, why_not_applied
 from lakebase_operator.cli.verbs.undo.recover import recover
 from lakebase_operator.cli.verbs.undo.revert import take_back
@@ -236,11 +237,8 @@ class Calls:
     ) -> Outcome:
         """As `revert`."""
         xid = _parsed("transaction", values.transaction, str(transaction))
-        outcome = self._run(
-            lambda host, person: take_back(
-                _checked(host, it), person, xid, applies, skips_conflicts, trusts_owners, excepted, timeout
-            )
-        )
+        choices = Choices(applies, skips_conflicts, trusts_owners, excepted, seconds=timeout)
+        outcome = self._run(lambda host, person: take_back(_checked(host, it), person, [xid], choices))
         if applies and outcome.reverted_by is None:
             raise Error(why_not_applied(outcome))
         return outcome

@@ -364,8 +364,8 @@ def _data(on: _Platform) -> list[Verb]:
         on.verb(
             "revert",
             "verbs.undo.revert:revert",
-            "Undo the row changes of one committed transaction, and keep all later transactions",
-            Argument(["transaction"], type=value("transaction")),
+            "Undo the row changes of one or several committed transactions, and keep all other transactions",
+            Argument(["transactions"], type=value("transaction"), nargs=-1, required=True, metavar="TRANSACTION..."),
             option("--apply applies", "", "change the rows; without it, only show what would be undone"),
             option(
                 "--skip-conflicts skips_conflicts",
@@ -374,6 +374,14 @@ def _data(on: _Platform) -> list[Verb]:
             ),
             option("--except excepted", "TABLE", "do not revert the rows of this table; repeatable", multiple=True),
             option(
+                "--keep-column kept_columns",
+                "COLUMN",
+                "leave this column of updated rows as it is now, such as updated_at, so that it causes no conflict; repeatable",
+                multiple=True,
+            ),
+            option("--whole-rows whole_rows", "", "count a later change of any column of a row as a conflict"),
+            option("--sql prints_sql", "", "print the SQL statements of the preview, for a review"),
+            option(
                 "--trust-owners trusts_owners",
                 "",
                 "proceed even if the tables have different owners; "
@@ -381,6 +389,7 @@ def _data(on: _Platform) -> list[Verb]:
             ),
             _PAST_TIMEOUT,
             _JSON,
+            exclusive=["--sql --apply", "--sql --json", "--whole-rows --keep-column"],
         ),
         on.verb(
             "recover",

@@ -9,6 +9,7 @@ The search covers the tables of all owners, so none of their code may run. See `
 """
 
 from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 
@@ -16,7 +17,7 @@ from lakebase_operator.cli.verbs.undo.logins import readers_session, reserve_bra
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, copy_rows, readable
 from lakebase_operator.cli.verbs.undo.tables import Table, oid_array, read_tables
 from lakebase_operator.cli.verbs.undo.written import FindBlocks
-from lakebase_operator.postgres.psql import Session
+from lakebase_operator.postgres.psql import Session, literal
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 
@@ -49,37 +50,33 @@ CREATE FUNCTION pg_catalog.lakebase_marked(regclass, OUT visible bigint, OUT fro
   RETURNS record LANGUAGE c STRICT AS '$libdir/pg_visibility', 'pg_visibility_map_summary';
 GRANT EXECUTE ON FUNCTION pg_catalog.lakebase_visibility, pg_catalog.lakebase_marked TO PUBLIC
 """
+# `suspects` has the rows that the transaction may have removed (`is_old`), and those whose ID would also fit a row that it wrote.
 _PREPARE = """
-SET enable_seqscan = off;
-CREATE TEMP TABLE suspects (relation oid, place tid, writer xid, newest tid);
-CREATE TEMP TABLE asked (LIKE suspects);
-CREATE TEMP TABLE changed (LIKE suspects);
+SET enable_seqscan = off; SET work_mem = '32MB';
+CREATE TEMP TABLE suspects (relation oid, place tid, writer xid, is_old bool, is_young bool);
+CREATE TEMP TABLE changed (relation oid, place tid, writer xid, newest tid);
 CREATE TEMP TABLE blocks (relation oid, numbers int8[]);
-CREATE PROCEDURE pg_temp.suspect(condition text) LANGUAGE plpgsql AS $$
+CREATE PROCEDURE pg_temp.for_each_table(statement text) LANGUAGE plpgsql AS $$
 DECLARE relation regclass; numbers int8[];
 BEGIN
-  FOR relation, numbers IN TABLE pg_temp.blocks LOOP
-    EXECUTE format($query$
-      INSERT INTO pg_temp.suspects SELECT $1, found.* FROM (
-        SELECT format('(%%s,0)', min(block))::tid AS low, format('(%%s,0)', max(block) + 1)::tid AS high
-        FROM (SELECT block, block - row_number() OVER (ORDER BY block) AS run FROM unnest($2) AS block) b
-        GROUP BY run ORDER BY 1
-      ) AS runs, LATERAL (SELECT ctid, xmin FROM ONLY %s t WHERE t.ctid >= runs.low AND t.ctid < runs.high AND %s OFFSET 0) found
-    $query$, relation, condition) USING relation, numbers;
-  END LOOP;
-END $$;
-CREATE PROCEDURE pg_temp.keep_unseen() LANGUAGE plpgsql AS $$
-DECLARE relation regclass;
-BEGIN
-  CREATE INDEX ON pg_temp.asked (relation);
-  FOR relation IN SELECT DISTINCT a.relation FROM pg_temp.asked a LOOP
-    EXECUTE format($query$
-      DELETE FROM pg_temp.asked a
-      WHERE a.relation = $1 AND EXISTS (SELECT FROM ONLY %s t WHERE t.ctid = a.place AND t.xmin = a.writer OFFSET 0)
-    $query$, relation) USING relation;
+  FOR relation, numbers IN SELECT * FROM pg_temp.blocks b WHERE cardinality(b.numbers) > 0 LOOP
+    EXECUTE format(statement, relation) USING relation, numbers;
   END LOOP;
 END $$
 """
+# For `for_each_table`: the rows of a table in its blocks, as `t`.
+_SCANNED = """(
+  SELECT found.* FROM (
+    SELECT format('(%%s,0)', min(block))::tid AS low, format('(%%s,0)', max(block) + 1)::tid AS high
+    FROM (SELECT block, block - row_number() OVER (ORDER BY block) AS run FROM unnest($2) AS block) b
+    GROUP BY run ORDER BY 1
+  ) AS runs, LATERAL (
+    SELECT ctid AS place, xmin AS writer, xmax AS remover FROM ONLY %1$s t
+    WHERE t.ctid >= runs.low AND t.ctid < runs.high OFFSET 0
+  ) found OFFSET 0
+) t"""
+_ID_DRIFT_MAX = 1_000_000
+"""`age` wraps around for a frozen row's ID, at a point that differs between the branches by the IDs that they have used."""
 # Against wraparound, PostgreSQL vacuums even without autovacuum.
 _WAS_VACUUMED = """
 EXISTS (SELECT FROM pg_stat_progress_vacuum WHERE datname = current_database())
@@ -94,6 +91,7 @@ class Changes:
     before: Session
     after: Session
     """The sessions that know the places of the rows."""
+    database: int
     tables: tuple[Table, ...]
     """The tables with changed rows, as they were then."""
     replaced: frozenset[int]
@@ -137,9 +135,13 @@ def find_changes(
     xid: int,
     parts: Callable[[Collection[int]], Collection[int]],
     written: FindBlocks,
+    show: Callable[[str], None],
 ) -> Changes:
     """stack: closes the sessions. shells: of both branches. parts: picks the subtransactions of `xid` from some ids."""
-    (before, old, defined), (after, new, redefined) = (open_reader(stack, shell, database) for shell in shells)
+    # Each branch mostly waits for its cold catalogs.
+    stacks = [stack.enter_context(ExitStack()) for _ in shells]
+    with ThreadPoolExecutor() as threads:
+        (before, old, defined), (after, new, redefined) = threads.map(open_reader, stacks, shells, [database] * 2)
     obstacles = [(table, "the transaction dropped the table") for oid, table in old.items() if oid not in new]
     obstacles += [(table, "the transaction created the table") for oid, table in new.items() if oid not in old]
     kept: list[Table] = []
@@ -161,7 +163,8 @@ def find_changes(
     empty = set(map(int, after.texts("SELECT oid FROM pg_class WHERE NOT relispopulated")))
     scanned = [table.oid for table in stored if table.oid not in replaced | empty]
     scanned += map(int, after.texts(_CATALOGS))
-    _find_places(before, after, xid, _choose_blocks(after, scanned, written))
+    database_oid, fill_blocks = _choose_blocks(after, scanned, written)
+    _find_places(before, after, xid, fill_blocks, show)
     oids, overwritten = _keep_own_rows(before, after, xid, parts)
     oids |= replaced
     names = after.texts(
@@ -190,7 +193,9 @@ def find_changes(
         else []
     )
     tables = tuple(table for table in changed if table.kind == "r")
-    return Changes(before, after, tables, replaced, (*obstacles, *large), tuple(unseen), tuple(map(readable, names)))
+    return Changes(
+        before, after, database_oid, tables, replaced, (*obstacles, *large), tuple(unseen), tuple(map(readable, names))
+    )
 
 
 def _keep_own_rows(
@@ -250,8 +255,8 @@ def _digest(session: Session, query: str) -> str:
     return session.run(f"SELECT sha256(convert_to({rows}, getdatabaseencoding())) FROM ({query}) AS t")[0]
 
 
-def _choose_blocks(after: Session, oids: Sequence[int], written: FindBlocks) -> str:
-    """Returns the statements that fill the table `blocks` with those in which the transaction may have changed rows."""
+def _choose_blocks(after: Session, oids: Sequence[int], written: FindBlocks) -> tuple[int, str]:
+    """Returns the database's OID, and statements that fill `blocks` with those in which the transaction may have changed rows."""
     (counted,) = after.run(f"""
         SELECT (SELECT oid FROM pg_database WHERE datname = current_database()),
           sum(pg_relation_size(each) / {_BLOCK_BYTES} - (lakebase_marked(each)).visible) FROM unnest({oid_array(oids)}) AS each
@@ -270,34 +275,65 @@ def _choose_blocks(after: Session, oids: Sequence[int], written: FindBlocks) -> 
                 known[oid] = numbers
     arrays = {oid: ",".join(map(str, numbers)) for oid, numbers in known.items() if numbers}
     listed = "".join(f"INSERT INTO pg_temp.blocks VALUES ({oid}, '{{{array}}}');" for oid, array in arrays.items())
-    return f"""
+    return (
+        database,
+        f"""
         {listed}
         INSERT INTO pg_temp.blocks SELECT each, ARRAY(SELECT block FROM lakebase_visibility(each) WHERE NOT is_visible)
         FROM unnest({oid_array([oid for oid in oids if oid not in known])}) AS each
-    """
+    """,
+    )
 
 
-def _find_places(before: Session, after: Session, xid: int, fill_blocks: str) -> None:
+def _find_places(before: Session, after: Session, xid: int, fill_blocks: str, show: Callable[[str], None]) -> None:
     """Fills the table `changed` of each session with the rows that the other does not see."""
     # Subtransactions have later ids than their parent. xmax may be a group of lockers, so any value is suspect.
-    for session in (before, after):
-        session.run(f"{_PREPARE}; {fill_blocks}")
+    is_young = f"age(writer) <= age('{xid}'::xid)"
+    suspecting = f"""
+        INSERT INTO pg_temp.suspects SELECT * FROM (
+          SELECT $1, place, writer, NOT remover = 0 AS is_old, {is_young} OR age(writer) > {2**31 - _ID_DRIFT_MAX} AS is_young
+          FROM {_SCANNED}
+        ) WHERE is_old OR is_young
+    """
+    # A row that has a newer version is gone, so only the others need a lookup.
+    following = """
+        INSERT INTO pg_temp.gone SELECT * FROM (
+          SELECT relation, place, writer, currtid2(%1$L, place) AS newest
+          FROM pg_temp.suspects WHERE relation = $1 AND is_old OFFSET 0
+        ) s WHERE newest <> place OR NOT EXISTS (SELECT FROM ONLY %1$s t WHERE t.ctid = s.place AND t.xmin = s.writer OFFSET 0)
+    """
+    adding = f"""
+        INSERT INTO pg_temp.changed SELECT $1, place, writer, place FROM {_SCANNED} WHERE {is_young} AND NOT EXISTS (
+          SELECT FROM pg_temp.suspects s
+          WHERE s.is_young AND (s.relation, s.place) = ($1, t.place) AND s.writer = t.writer OFFSET 0
+        )
+    """
+    index = "CREATE INDEX ON pg_temp.changed (relation)"
+    _run_both(
+        (before, f"{_PREPARE}; {fill_blocks}; CALL pg_temp.for_each_table({literal(suspecting)})"),
+        (after, f"{_PREPARE}; {fill_blocks}; CREATE TEMP TABLE gone (LIKE changed)"),
+    )
+    copy_rows(before, "TABLE pg_temp.suspects", after, "pg_temp.suspects")
+    show("following the changed rows to their new versions")
     # A scan of the later branch prunes the versions that lead from an old row to its newest, so those are followed first.
-    for session, other, condition, newest in (
-        (before, after, "NOT t.xmax = 0", "currtid2(name, place)"),
-        (after, before, f"age(t.xmin) <= age(''{xid}''::xid)", "place"),
-    ):
-        session.run(f"CALL pg_temp.suspect('{condition}')")
-        copy_rows(session, "TABLE pg_temp.suspects", other, "pg_temp.asked")
-        other.run("CALL pg_temp.keep_unseen()")
-        unseen = f"""
-            WITH names AS MATERIALIZED (SELECT relation, relation::regclass::text AS name FROM pg_temp.blocks)
-            SELECT relation, place, writer, {newest} FROM pg_temp.asked JOIN names USING (relation)
-        """
-        copy_rows(other, unseen, session, "pg_temp.changed")
-        session.run("CREATE INDEX ON pg_temp.changed (relation)")
+    after.run(f"""
+        CREATE INDEX ON pg_temp.suspects (relation) WHERE is_old;
+        CREATE INDEX ON pg_temp.suspects (relation, place) WHERE is_young;
+        CALL pg_temp.for_each_table({literal(following)})
+    """)
+    copy_rows(after, "TABLE pg_temp.gone", before, "pg_temp.changed")
+    show("looking for the rows that the transaction wrote")
+    _run_both((before, index), (after, f"CALL pg_temp.for_each_table({literal(adding)}); {index}"))
     if any(session.holds(_WAS_VACUUMED) for session in (before, after)):
         raise CommandFailed(
             "a vacuum ran in the temporary branch, so some of the transaction's rows might not be found: "
             "use `recover --table` to get a copy of the earlier rows"
         )
+
+
+def _run_both(*tasks: tuple[Session, str]) -> None:
+    """Runs statements that print nothing in their sessions, at the same time."""
+    for session, statements in tasks:
+        session.send(statements)
+    for session, _ in tasks:
+        session.receive()

@@ -82,7 +82,7 @@ def check_written(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKe
 
 def _lock_parents(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> None:
     for key in keys:
-        for steps in (steps for steps in plan if steps.table.oid in key.child_tables):
+        for steps in (it for it in plan if it.table.oid in key.child_tables and it.touches(key.child_columns)):
             same = equal("t", key.parent_columns, key.operators, "(s.old)", key.child_columns)
             live.run(f"""
                 SELECT count(*) FROM {steps.name} s, LATERAL (SELECT FROM {key.parent} t WHERE {same} FOR KEY SHARE) AS locked
@@ -93,7 +93,7 @@ def _lock_parents(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKe
 def _violations(plan: Sequence[Steps], keys: Sequence[ForeignKey], pending: Sequence[Steps]) -> Iterator[_Rule]:
     """pending: the steps that are not written yet."""
     for steps in plan:
-        for unique in (unique for unique in steps.uniques if pending or unique.is_deferrable):
+        for unique in (it for it in steps.uniques if (pending or it.is_deferrable) and steps.touches(it.columns)):
             same = equal("t", unique.columns, unique.operators, "(s.old)", unique.columns)
             rows = f"FROM ONLY {steps.table.name} t WHERE {same}"
             taken = f"EXISTS (SELECT {rows} {_stays([steps])} OFFSET 0)" if pending else f"(SELECT count(*) {rows}) > 1"
@@ -112,7 +112,7 @@ def _foreign_violations(steps: Steps, key: ForeignKey, pending: Sequence[Steps])
     def restored(each: Steps, condition: str) -> str:
         return f"EXISTS (SELECT FROM {each.name} o WHERE o.conflict IS NULL AND {condition})"
 
-    if steps.table.oid in key.child_tables:
+    if steps.table.oid in key.child_tables and steps.touches(key.child_columns):
         conditions = [
             _changes(key.child_columns),
             f"num_nulls({', '.join(f'(s.old).{column}' for column in key.child_columns)}) = 0",
@@ -120,7 +120,7 @@ def _foreign_violations(steps: Steps, key: ForeignKey, pending: Sequence[Steps])
             *(f"NOT {restored(each, same('(o.old)', '(s.old)'))}" for each in parents),
         ]
         yield steps, _orphaned(key), " AND ".join(conditions)
-    if steps.table.oid in key.parent_tables:
+    if steps.table.oid in key.parent_tables and steps.touches(key.parent_columns):
         index = next((unique for unique in steps.uniques if set(unique.columns) == set(key.parent_columns)), None)
         if index is None:
             raise CommandFailed(

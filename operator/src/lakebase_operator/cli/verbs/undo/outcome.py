@@ -1,9 +1,12 @@
 """What a preview or a revert reports, and its text."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import groupby
 
+from lakebase_operator.cli.verbs.undo.review import SampleRow, read_samples, sample_text
 from lakebase_operator.cli.verbs.undo.sessions import as_hex, from_hex, readable
-from lakebase_operator.cli.verbs.undo.steps import Steps
+from lakebase_operator.cli.verbs.undo.steps import Steps, count_steps
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.postgres.psql import Session
 
@@ -35,13 +38,24 @@ class TableOutcome:
     conflicts: int
     conflicting_rows: tuple[Conflict, ...] = ()
     """Up to 1,000 of them. Each reason comes once before any comes twice."""
+    transaction: int | None = None
+    """The mistake. A table that several transactions have changed has an entry for each."""
+    updates: int = 0
+    """How many of `rows` are updated. The others are inserted or deleted."""
+    columns: tuple[str, ...] = ()
+    """Those that go back in the updated rows."""
+    conflicting_columns: tuple[str, ...] = ()
+    """Those that both the mistake and a later transaction have changed in a row."""
+    sample_rows: tuple[SampleRow, ...] = ()
+    """In a preview, up to five of `rows`."""
 
 
 @dataclass(frozen=True)
 class Outcome:
     """The result of a preview or a revert."""
 
-    transaction: int
+    transaction: int | None
+    """Of several, the first to commit."""
     database: str
     tables: tuple[TableOutcome, ...]
     left_out: tuple[str, ...]
@@ -52,6 +66,13 @@ class Outcome:
     """The transaction that took the rows back; None if nothing was changed."""
     statements: tuple[str, ...] = ()
     """What must be run after the revert, so that sequences do not hand out the numbers of restored rows."""
+    transactions: tuple[int, ...] = ()
+    """All mistakes, in the order of their commits."""
+
+    @property
+    def rows(self) -> int:
+        """The number of rows that can go back, or went back."""
+        return sum(table.rows for table in self.tables)
 
     @property
     def conflicts(self) -> int:
@@ -59,39 +80,56 @@ class Outcome:
         return sum(table.conflicts for table in self.tables)
 
 
-def read_outcome(live: Session, steps: Steps) -> TableOutcome:
+def read_outcome(live: Session, steps: Steps, transaction: int | None, *, with_samples: bool) -> TableOutcome:
     """Counts a table's steps, and reads its first conflicts."""
-    (counts,) = live.run(f"SELECT count(*) - count(conflict), count(conflict) FROM {steps.name}")
-    rows, stuck = map(int, counts.split("|"))
-    texts = (as_hex(f"left({it}, {_LISTED_CHARACTERS_MAX + 1})") for it in ("conflict", "was", "became"))
+    stuck = f"FROM {steps.name} WHERE conflict IS NOT NULL"
+    if not live.holds(f"(SELECT count(*) {stuck}) = {steps.work.conflicts}"):
+        steps = count_steps(live, steps)
+    work, columns = steps.work, steps.table.columns
+    clashes = live.run(f"SELECT DISTINCT unnest(clashes) {stuck}") if work.conflicts else []
+    return TableOutcome(
+        readable(steps.table.name),
+        work.rows,
+        work.conflicts,
+        _read_conflicts(live, steps) if work.conflicts else (),
+        transaction,
+        work.updates,
+        tuple(readable(it.name) for it in columns if it.name in work.columns and not it.is_generated),
+        tuple(readable(it.name) for it in columns if str(it.number) in clashes),
+        read_samples(live, steps) if with_samples else (),
+    )
+
+
+def _read_conflicts(live: Session, steps: Steps) -> tuple[Conflict, ...]:
+    texts = (as_hex(f"left({it}, {_LISTED_CHARACTERS_MAX + 1})") for it in ("conflict", steps.was, steps.became))
     listed = live.run(f"""
-        SELECT {", ".join(texts)} FROM {steps.name} JOIN (
+        SELECT {", ".join(texts)} FROM {steps.name} s JOIN (
           SELECT id, row_number() OVER (PARTITION BY conflict ORDER BY id) AS turn FROM {steps.name}
           WHERE conflict IS NOT NULL ORDER BY turn, id LIMIT {_LISTED_MAX}
         ) AS chosen USING (id) WHERE conflict IS NOT NULL ORDER BY turn, id
     """)
     fields = ([_cut(from_hex(it), _LISTED_CHARACTERS_MAX) for it in line.split("|")] for line in listed)
-    conflicts = tuple(Conflict(reason, before or None, after or None) for reason, before, after in fields)
-    return TableOutcome(readable(steps.table.name), rows, stuck, conflicts)
+    return tuple(Conflict(reason, before or None, after or None) for reason, before, after in fields)
 
 
-def outcome_text(outcome: Outcome, command: str, *, applies: bool) -> str:
-    """command: the words that begin a `revert` on the same lakebase."""
-    verb = "can go back" if outcome.reverted_by is None else "went back"
-    where = f" (recovered_{outcome.transaction}.conflicts)" * applies
-    lines = [f"Transaction {outcome.transaction} changed these tables of {printable(outcome.database.encode())}:"]
-    for table in outcome.tables:
-        stuck = f"; {table.conflicts:,} cannot, because of later changes{where}" * bool(table.conflicts)
-        lines.append(f"  {table.table}: {table.rows:,} row{'s' * (table.rows != 1)} {verb}{stuck}")
-        lines += (f"    {printable(_conflict_text(it).encode())}" for it in table.conflicting_rows[:_SHOWN_MAX])
-        if table.conflicts > _SHOWN_MAX:
-            lines.append(
-                f"    and {table.conflicts - _SHOWN_MAX:,} more{f' (--json lists up to {_LISTED_MAX:,})' * (not applies)}"
-            )
+def outcome_text(outcome: Outcome, command: str, *, applies: bool, heading: str = "", schema: str = "") -> str:
+    """command: the words that begin a `revert` on the same lakebase.
+
+    heading, schema: the first line and the schema of the conflicts, if the mistake is no transaction.
+    """
+    lines: list[str] = []
+    for transaction, tables in groupby(outcome.tables, lambda table: table.transaction):
+        lines.append(
+            heading or f"Transaction {transaction} changed these tables of {printable(outcome.database.encode())}:"
+        )
+        for table in tables:
+            lines += _table_lines(table, outcome, f"{schema or f'recovered_{transaction}'}.conflicts" * applies)
     if outcome.left_out:
         lines.append(f"Skipped because of --except: {', '.join(outcome.left_out)}.")
     if outcome.catalogs:
-        lines.append(f"It also ran DDL, which changed {', '.join(outcome.catalogs)}.")
+        lines.append(
+            f"{'They' if len(outcome.transactions) > 1 else 'It'} also ran DDL, which changed {', '.join(outcome.catalogs)}."
+        )
     lines.append(_STAYS)
     if outcome.reverted_by is not None:
         again = f"{command} {outcome.reverted_by}"
@@ -100,7 +138,7 @@ def outcome_text(outcome: Outcome, command: str, *, applies: bool) -> str:
             lines.append(
                 "Correct the skipped rows by hand. If only other rows are in the way, move those and run this again."
             )
-    elif not applies and any(table.rows for table in outcome.tables):
+    elif not applies and outcome.rows:
         lines.append(f"Nothing was changed. To revert, add --apply{' --skip-conflicts' * bool(outcome.conflicts)}.")
     elif not applies:
         lines.append("Nothing was changed. No row is free of conflicts, so correct the rows by hand.")
@@ -112,15 +150,43 @@ def outcome_text(outcome: Outcome, command: str, *, applies: bool) -> str:
     return "\n".join(lines)
 
 
-def why_not_applied(outcome: Outcome) -> str:
-    """Returns the error for an `--apply` that has changed nothing."""
+def why_not_applied(outcome: Outcome, schema: str = "") -> str:
+    """Returns the error for an `--apply` that has changed nothing. schema: as for `outcome_text`."""
     advice = "add --skip-conflicts to revert the other rows"
-    if not any(it.rows for it in outcome.tables):
+    if not outcome.rows:
         advice = "no row is free of conflicts, so correct the rows by hand"
-    return (
-        "nothing was changed, because rows conflict with later changes "
-        f"(see recovered_{outcome.transaction}.conflicts): {advice}"
+    views = dict.fromkeys(
+        f"{schema or f'recovered_{it.transaction}'}.conflicts" for it in outcome.tables if it.conflicts
     )
+    return f"nothing was changed, because rows conflict with later changes (see {', '.join(views)}): {advice}"
+
+
+def _table_lines(table: TableOutcome, outcome: Outcome, view: str) -> list[str]:
+    """view: the one with all conflicts; empty in a preview."""
+    line = f"  {table.table}: {table.rows:,} row{'s' * (table.rows != 1)} "
+    line += "can go back" if outcome.reverted_by is None else "went back"
+    if table.columns and not view:
+        line += f",{f' {table.updates:,} of them' * (table.updates < table.rows)} in {_columns(table.columns)}"
+    if table.conflicts:
+        line += f"; {table.conflicts:,} cannot, because of later changes{f' ({view})' * bool(view)}"
+    lines = [line, *(f"      {sample_text(sample)}" for sample in table.sample_rows)]
+    if table.rows > len(table.sample_rows) > 0:
+        lines.append("      …")
+    lines += (f"    {printable(_conflict_text(it).encode())}" for it in table.conflicting_rows[:_SHOWN_MAX])
+    if table.conflicts > _SHOWN_MAX:
+        lines.append(
+            f"    and {table.conflicts - _SHOWN_MAX:,} more{f' (--json lists up to {_LISTED_MAX:,})' * (not view)}"
+        )
+    if table.conflicting_columns and not view:
+        lines.append(
+            f"    Later transactions also changed {_columns(table.conflicting_columns)}. "
+            "With --keep-column, a column keeps its present values."
+        )
+    return lines
+
+
+def _columns(names: Sequence[str]) -> str:
+    return f"the column{'s' * (len(names) > 1)} {', '.join(names)}"
 
 
 def _conflict_text(conflict: Conflict) -> str:

@@ -58,59 +58,26 @@ class Note:
 
 @dataclass(frozen=True)
 class Records:
-    """The records on one transaction."""
+    """The records on one mistake."""
 
     superuser: Session
-    end: End
+    schema: str
+    """A plain name."""
+    end: End | None = None
+    """The mistake's commit. Only a transaction gets notes."""
 
     @property
-    def schema(self) -> str:
-        """A plain name."""
-        return f"recovered_{self.end.xid}"
+    def transaction(self) -> int | None:
+        """The mistake's ID."""
+        return self.end.xid if self.end else None
 
     def claim(self) -> None:
         """Keeps other commands from these records until the session ends. Raises: CommandFailed."""
         if not self.superuser.holds(f"pg_try_advisory_lock(hashtextextended('lakebase {self.schema}', 0))"):
+            subject = f"transaction {self.end.xid}" if self.end else f"the schema {self.schema}"
             raise CommandFailed(
-                f"another `revert` or `recover` is working on transaction {self.end.xid}: try again when it has finished"
+                f"another `revert` or `recover` is working on {subject}: try again when it has finished"
             )
-
-    def find_old_tables(self, plan: Sequence[Steps]) -> dict[int, str]:
-        """Returns the names of the tables in which earlier releases have kept notes on these tables, by their OIDs."""
-        names = ", ".join(f"'reverted_{steps.table.root}'" for steps in plan)
-        found = self.superuser.run(
-            f"SELECT c.oid, nspname || '.' || relname {_IN_SCHEMAS} AND relkind = 'r' AND relname IN ({names})"
-        )
-        return {int(oid): name for oid, name in (line.split("|") for line in found)}
-
-    def read_notes(self, live: Session, plan: Sequence[Steps], old_tables: Collection[str]) -> list[Note]:
-        """Returns the notes of all committed reverts on these tables, the oldest first. Raises: CommandFailed."""
-        about, notes = f"relation = ANY ({oid_array([steps.table.oid for steps in plan])})", list[Note]()
-        for table in sorted(old_tables):
-            query = f"""
-                SELECT {table.partition(".")[0].removeprefix("recovered_")} AS transaction, position AS commit_lsn,
-                  relation::int8, by_transaction, ARRAY[by_transaction] AS writers, count(*) = 1 AS is_complete,
-                  '{table}' AS old_table
-                FROM {table} WHERE {about} GROUP BY position, relation, by_transaction
-            """
-            notes += live.rows(Note, query)
-        views = (
-            f"SELECT nspname {_IN_SCHEMAS} AND relname = 'reverts' AND relkind = 'm' AND relispopulated AND {_IS_OWN}"
-        )
-        # The status of a very old transaction is null.
-        status = "pg_xact_status(by_transaction::text::xid8)"
-        for schema in self.superuser.texts(views):
-            rows = f"FROM {schema}.reverts WHERE {about}"
-            if schema == self.schema and self.superuser.holds(f"EXISTS (SELECT {rows} AND {status} = 'in progress')"):
-                raise CommandFailed("another `revert` of this transaction is committing: run the command again")
-            query = f"""
-                SELECT {schema.removeprefix("recovered_")} AS transaction, commit_lsn, relation::int8,
-                  by_transaction % {_XIDS} AS by_transaction, writers,
-                  left_before || left_after = '{{}}' AS is_complete, '' AS old_table
-                {rows} AND {status} IS DISTINCT FROM 'aborted' ORDER BY reverts.by_transaction
-            """
-            notes += self.superuser.rows(Note, query)
-        return notes
 
     def keep_rest(self, live: Session, note: Note) -> None:
         """Removes from `olds` and `news` the rows that an earlier run has taken back. Raises: CommandFailed."""
@@ -143,7 +110,7 @@ class Records:
         if not any(kinds[name] for name in _COLUMNS):
             superuser.run(f"DROP FUNCTION IF EXISTS {schema}.kept_rows(text); {_KEPT_ROWS.format(schema=schema)}")
         for name, columns in _COLUMNS.items():
-            superuser.run(f"CREATE TEMP TABLE lakebase_{name} ({columns})")
+            superuser.run(f"CREATE TEMP TABLE IF NOT EXISTS lakebase_{name} ({columns})")
             if not kinds[name]:
                 self._create(
                     "MATERIALIZED VIEW", name, f"AS SELECT * FROM {schema}.kept_rows('{name}'::text) AS ({columns})"
@@ -164,9 +131,10 @@ class Records:
             self._create("VIEW", "conflicts", f"WITH (security_barrier) AS {own_rows}")
         superuser.run(f"GRANT SELECT ON {schema}.conflicts TO {', '.join(owners)}; COMMIT")
 
-    def note_revert(self, live: Session, writers: Mapping[Steps, Sequence[int]]) -> int:
-        """Commits the notes on the open transaction of `live`, and returns its ID. writers: its subtransactions by table."""
-        xid = int(live.run("SELECT pg_current_xact_id()")[0])
+    def note_revert(self, live: Session, xid: int, writers: Mapping[Steps, Sequence[int]]) -> None:
+        """Commits the notes on the open transaction of `live`. xid: with its epoch. writers: its subtransactions by table."""
+        if self.end is None:
+            return
         self.superuser.run(f"BEGIN; INSERT INTO pg_temp.lakebase_reverts TABLE {self.schema}.reverts")
         for steps, ids in writers.items():
             left = (
@@ -177,7 +145,6 @@ class Records:
             copy_rows(live, f"SELECT {note}", self.superuser, "pg_temp.lakebase_reverts")
         self._replace("reverts")
         self.superuser.run("COMMIT")
-        return xid % _XIDS
 
     def keep_conflicts(self, live: Session, plan: Sequence[Steps]) -> None:
         """Replaces the conflicts that an earlier run has found in these tables."""
@@ -188,7 +155,8 @@ class Records:
               SELECT * FROM {self.schema}.conflicting_rows WHERE table_name NOT IN ({", ".join(names)})
         """)
         found = (
-            f"SELECT {it.table.oid}, conflict, was, became FROM {it.name} WHERE conflict IS NOT NULL" for it in plan
+            f"SELECT {it.table.oid}, conflict, {it.was}, {it.became} FROM {it.name} s WHERE conflict IS NOT NULL"
+            for it in plan
         )
         copy_rows(live, " UNION ALL ".join(found), self.superuser, "pg_temp.found")
         for name, table in zip(names, (steps.table for steps in plan), strict=True):
@@ -218,6 +186,48 @@ class Records:
                 f"`revert` keeps its records in {relation}, but a table that it did not create has that name: rename that table"
             )
         return "".join(self.superuser.run(f"SELECT relkind {found}"))
+
+
+def find_old_tables(superuser: Session, plan: Sequence[Steps]) -> dict[int, str]:
+    """Returns the names of the tables in which earlier releases have kept notes on these tables, by their OIDs."""
+    names = ", ".join(f"'reverted_{steps.table.root}'" for steps in plan)
+    found = superuser.run(
+        f"SELECT c.oid, nspname || '.' || relname {_IN_SCHEMAS} AND relkind = 'r' AND relname IN ({names})"
+    )
+    return {int(oid): name for oid, name in (line.split("|") for line in found)}
+
+
+def read_notes(
+    superuser: Session, live: Session, plan: Sequence[Steps], old_tables: Collection[str], claimed: Collection[str]
+) -> list[Note]:
+    """Returns the notes of all committed reverts on these tables, the oldest first. Raises: CommandFailed.
+
+    claimed: the schemas of the transactions that go back.
+    """
+    about, notes = f"relation = ANY ({oid_array([steps.table.oid for steps in plan])})", list[Note]()
+    for table in sorted(old_tables):
+        query = f"""
+            SELECT {table.partition(".")[0].removeprefix("recovered_")} AS transaction, position AS commit_lsn,
+              relation::int8, by_transaction, ARRAY[by_transaction] AS writers, count(*) = 1 AS is_complete,
+              '{table}' AS old_table
+            FROM {table} WHERE {about} GROUP BY position, relation, by_transaction
+        """
+        notes += live.rows(Note, query)
+    views = f"SELECT nspname {_IN_SCHEMAS} AND relname = 'reverts' AND relkind = 'm' AND relispopulated AND {_IS_OWN}"
+    # The status of a very old transaction is null.
+    status = "pg_xact_status(by_transaction::text::xid8)"
+    for schema in superuser.texts(views):
+        rows = f"FROM {schema}.reverts WHERE {about}"
+        if schema in claimed and superuser.holds(f"EXISTS (SELECT {rows} AND {status} = 'in progress')"):
+            raise CommandFailed("another `revert` of this transaction is committing: run the command again")
+        query = f"""
+            SELECT {schema.removeprefix("recovered_")} AS transaction, commit_lsn, relation::int8,
+              by_transaction % {_XIDS} AS by_transaction, writers,
+              left_before || left_after = '{{}}' AS is_complete, '' AS old_table
+            {rows} AND {status} IS DISTINCT FROM 'aborted' ORDER BY reverts.by_transaction
+        """
+        notes += superuser.rows(Note, query)
+    return notes
 
 
 def latest_note(notes: Sequence[Note], transaction: int, relation: int, lsn: int | None = None) -> Note | None:

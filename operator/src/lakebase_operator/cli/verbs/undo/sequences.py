@@ -40,6 +40,8 @@ def sequence_statements(superuser: Session, live: Session, plan: Sequence[Steps]
     furthest: dict[tuple[str, int], int] = {}
     for steps in plan:
         for it in superuser.rows(_Source, _SOURCES.format(oid=steps.table.oid)):
+            if not steps.touches([it.column]):
+                continue
             sign, old, new = 1 if it.step > 0 else -1, f"(old).{it.column}::numeric", f"(new).{it.column}::numeric"
             for number in live.texts(f"""
                 SELECT trunc(max({sign} * {old})) FROM {steps.name}

@@ -1,6 +1,6 @@
 """The superuser's sessions with the present and the past. They never plan or write a user's table: see `logins.py`."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from lakebase_operator.cli.target import Target
 from lakebase_operator.platform.history.catalog import printable
@@ -12,6 +12,7 @@ PAST = "the temporary branch"
 OWN_SETTINGS = "SET application_name = 'lakebase undo'"
 
 _END_OF_COPY = b"\n\\."
+_PROGRESS_ROWS = 250_000
 
 
 def application_database(target: Target) -> str:
@@ -26,13 +27,16 @@ def connect(shell: PrimaryShell, database: str, side: str) -> Session:
     return session
 
 
-def copy_rows(source: Session, query: str, destination: Session, table: str) -> None:
-    """Streams the rows of a query into a table of another session."""
+def copy_rows(
+    source: Session, query: str, destination: Session, table: str, show: Callable[[int], None] | None = None
+) -> None:
+    """Streams the rows of a query into a table of another session. show: gets the number of rows so far, now and then."""
     # Both are the same database, whose bytes need not have a form in UTF-8.
     (name,) = destination.run("SHOW server_encoding")
     encoding = f"(ENCODING '{name if name.replace('_', '').isalnum() else 'UTF8'}')"
     destination.write(f"COPY {table} FROM STDIN {encoding};\n".encode())
     source.send(f"COPY ({query}) TO STDOUT {encoding}")
+    count = 0
     for lines in source.stream():
         # No row begins so, but the text of an error could, and psql would take what follows for commands.
         if _END_OF_COPY in b"\n" + lines:
@@ -40,6 +44,9 @@ def copy_rows(source: Session, query: str, destination: Session, table: str) -> 
                 f"{source.side}: reading rows stopped, because a function raised an error or printed a message"
             )
         destination.write(lines)
+        earlier, count = count, count + lines.count(b"\n")
+        if show and earlier // _PROGRESS_ROWS < count // _PROGRESS_ROWS:
+            show(count - count % _PROGRESS_ROWS)
     destination.write(b"\\.\n")
     # Not an empty statement: psql 17.12 would take that for another COPY, and skip its further input.
     destination.run("SELECT WHERE false")

@@ -30,6 +30,8 @@ class Column:
     """GENERATED ALWAYS AS IDENTITY, which no UPDATE can set."""
     cast: str
     """What keeps a value's exact text: the output function of `xml` drops the declaration, but a cast to `text` does not."""
+    is_plain: bool
+    """The type accepts every text that it has ever printed, and prints that text again."""
 
 
 @dataclass(frozen=True)
@@ -46,10 +48,6 @@ class Table:
     """The partitioned table at the top, or the table itself."""
     is_unlogged: bool
     columns: tuple[Column, ...]
-
-    def image(self, row: str) -> str:
-        """Returns the expression for a row as text. Every type has a text form, but not every type has equality."""
-        return text_of(row, [f"{column.name}{column.cast}" for column in self.columns])
 
 
 @dataclass(frozen=True)
@@ -104,7 +102,9 @@ def read_tables(session: Session) -> dict[int, Table]:
           relpersistence = 'u' AS is_unlogged,
           ARRAY(SELECT jsonb_build_object('name', quote_ident(attname), 'type', format_type(atttypid, atttypmod),
                   'number', attnum, 'is_generated', attgenerated <> '', 'is_identity', attidentity = 'a',
-                  'cast', coalesce((SELECT suffix FROM casts WHERE type = atttypid), ''))
+                  'cast', coalesce((SELECT suffix FROM casts WHERE type = atttypid), ''),
+                  'is_plain', (SELECT typtype = 'e' OR oid < 10000 AND typtype <> 'c' AND typname !~ '^_?(reg|aclitem|xml)'
+                               FROM pg_type WHERE oid = atttypid))
                 FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) AS columns
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
         WHERE relkind IN ('r', 'p', 'm', 'f') AND relpersistence <> 't' AND c.oid >= 16384

@@ -1,21 +1,23 @@
 """Writes the rows of the steps, and finds out which of them PostgreSQL refuses, and why.
 
-All rows of a table are written by one statement. If that fails, they are split into ever smaller parts, until each row that fails
-stands alone. So every constraint is judged by PostgreSQL itself, whatever its kind.
+Many rows are written by one statement. If that fails, they are split into ever smaller parts, until each row that fails stands
+alone. So every constraint is judged by PostgreSQL itself, whatever its kind.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from lakebase_operator.cli.verbs.undo.conflicts import Refusal
 from lakebase_operator.cli.verbs.undo.logins import Confined, as_owner
 from lakebase_operator.cli.verbs.undo.sessions import as_hex, from_hex
-from lakebase_operator.cli.verbs.undo.steps import Steps
-from lakebase_operator.cli.verbs.undo.tables import text_of
+from lakebase_operator.cli.verbs.undo.steps import IS_UPDATE, Steps, same_bytes
+from lakebase_operator.cli.verbs.undo.tables import ForeignKey, text_of
 from lakebase_operator.postgres.psql import Session, literal
 
 _PARTS = 8
 """A statement that fails is repeated in so many parts. Each level of splitting can write all rows once more in vain."""
+_SLICE_ROWS, _SLICES_MAX = 50_000, 20
+"""A large table is written in slices, to show progress. Each is a subtransaction, and more than 64 would slow other sessions."""
 _TAKEN = ("23505", "23P01")
 """`unique_violation` and `exclusion_violation`, which another order of the rows may avoid."""
 # `statement` takes the places of some steps. It returns how many rows it has written exactly, and its transaction's ID.
@@ -57,6 +59,10 @@ class Written:
     """If there are any, the writing must be rolled back."""
     has_reinserted: bool = False
     """Some rows were deleted and inserted again, because no UPDATE could restore them."""
+    renewed: str = "false"
+    """The condition for their steps `s`."""
+    order: str = "id"
+    """An order in which the other updates work."""
 
 
 @dataclass(frozen=True)
@@ -71,62 +77,92 @@ def prepare_writing(live: Session) -> None:
     live.run(_ATTEMPT)
 
 
-def carry_out(live: Confined, steps: Steps, *, reinserts: bool) -> Written:
+def carry_out(
+    live: Confined, steps: Steps, keys: Sequence[ForeignKey], show: Callable[[str], None], *, reinserts: bool
+) -> Written:
     """Writes the rows of the steps without a conflict. Raises: CommandFailed for an error that is not about one row.
 
-    reinserts: rows that hold each other's unique values, so that no order of updates works.
+    show: gets the progress. reinserts: rows that hold each other's unique values, so that no order of updates works.
     """
-    delete, update, insert = _statements(steps)
-    written = Written()
+    delete, update, insert = _statements(steps, keys)
+    written, work, done = Written(), steps.work, 0.0
 
     def attempt(statement: str, condition: str, order: str = "id", *, splits: bool = True) -> list[_Failure]:
         writers, failures = _attempt(live, steps, statement, condition, order, splits=splits)
         written.writers += writers
         return failures
 
-    identities = [column.name for column in steps.table.columns if column.is_identity]
-    is_update, keeps_identity = "s.was IS NOT NULL AND s.became IS NOT NULL", _same("(s.old)", "(s.new)", identities)
+    def attempt_all(statement: str, condition: str, count: int, *, splits: bool = True) -> list[_Failure]:
+        nonlocal done
+        failures, slices = list[_Failure](), list(_slices(live, steps, count))
+        for within in slices:
+            failures += attempt(statement, f"{condition} AND {within}", splits=splits)
+            done += count / len(slices)
+            if len(slices) > 1:
+                show(f"{done / work.rows:.0%} of {work.rows:,}")
+        return failures
+
+    identities = [it.name for it in steps.table.columns if it.is_identity and it.name in work.columns]
+    keeps_identity = same_bytes("(s.old)", "(s.new)", identities)
     # In this order, a unique value is given up before another row takes it.
-    failures = attempt(delete, "NOT s.is_in_place AND s.was IS NULL")
-    stuck = attempt(update, f"{is_update} AND {keeps_identity}", splits=False)
-    # The mistake most likely wrote its rows in their order in the table, so the reverse order passes the same constraints.
-    stuck = stuck and attempt(update, _among(stuck), "id DESC")
+    failures = attempt_all(delete, "NOT s.is_in_place AND s.was IS NULL", work.deletes)
+    if stuck := attempt_all(update, f"{IS_UPDATE} AND {keeps_identity}", work.updates, splits=False):
+        # The mistake most likely wrote its rows in their order in the table, so the reverse order passes the same constraints.
+        written.order = "id DESC"
+        stuck = attempt(update, _among(stuck), written.order)
     if not reinserts:
         stuck = stuck and attempt(update, _among(stuck))
     blocked = [it for it in stuck if reinserts and it.code in _TAKEN]
     failures += [it for it in stuck if it not in blocked]
-    renewed = f"({_among(blocked)} OR {is_update} AND NOT {keeps_identity})"
+    renewed = f"({_among(blocked)} OR {IS_UPDATE} AND NOT {keeps_identity})"
     if (blocked or identities) and live.holds(
         f"EXISTS (SELECT FROM {steps.name} s WHERE conflict IS NULL AND {renewed})"
     ):
-        written.has_reinserted = True
+        written.has_reinserted, written.renewed = True, renewed
         failures += attempt(delete, renewed) or attempt(insert, renewed)
-    failures += attempt(insert, "NOT s.is_in_place AND s.became IS NULL")
+    failures += attempt_all(insert, "NOT s.is_in_place AND s.became IS NULL", work.inserts)
     written.refusals = [Refusal(steps, from_hex(it.message), it.ids) for it in failures]
     return written
 
 
-def _statements(steps: Steps) -> tuple[str, str, str]:
+def _slices(live: Session, steps: Steps, count: int) -> Iterator[str]:
+    """Yields conditions that divide the steps `s` by their blocks. count: how many of the steps are wanted."""
+    if (number := min(-(-count // _SLICE_ROWS), _SLICES_MAX)) <= 1:
+        yield from ["true"] * number
+        return
+    blocks = int(live.run(f"SELECT pg_relation_size('{steps.name}') / current_setting('block_size')::int")[0])
+    for index in range(number):
+        yield f"s.ctid >= '({blocks * index // number},0)' AND s.ctid < '({blocks * (index + 1) // number},0)'"
+
+
+def _statements(steps: Steps, keys: Sequence[ForeignKey]) -> tuple[str, str, str]:
     """Returns the statements of `_ATTEMPT` that delete, update and insert."""
     table = steps.table
     step = f"SELECT * FROM {steps.name} WHERE ctid = wanted OFFSET 0"
     rows = f"(SELECT step.* FROM unnest($1) AS wanted, LATERAL ({step}) step OFFSET 0) s"
     stored = [column for column in table.columns if not column.is_generated]
     generated = [column.name for column in table.columns if column.is_generated]
+    # In a merged row, a generated column may get a new value. But the keys that `conflicts.py` checks rely on that of `old`.
+    checked = {name for it in steps.uniques if it.is_deferrable for name in it.columns}
+    checked |= {name for it in keys if table.oid in it.child_tables for name in it.child_columns}
+    checked |= {name for it in keys if table.oid in it.parent_tables for name in it.parent_columns}
+    in_keys = [name for name in generated if name in checked]
+    settable = [it for it in stored if not it.is_identity]
     # Only what the mistake changed is set, because the text of a value does not always give back the same bytes.
     settings = ", ".join(
-        f"{it.name} = CASE WHEN {_same('(s.old)', '(s.new)', [it.name])} THEN t.{it.name} ELSE (s.old).{it.name} END"
-        for it in stored
-        if not it.is_identity
+        f"{it.name} = CASE WHEN {same_bytes('(s.old)', '(s.new)', [it.name])} THEN t.{it.name} ELSE (s.old).{it.name} END"
+        for it in [it for it in settable if it.name in steps.work.columns] or settable
     )
     names = f"({', '.join(column.name for column in stored)}) OVERRIDING SYSTEM VALUE" if stored else ""
     values = ", ".join(f"(s.old).{column.name}" for column in stored)
-    is_exact = f"{text_of('t', generated)} = {text_of('(s.old)', generated)}" if generated else "true"
+    every, keyed = (f"{text_of('t', it)} = {text_of('(s.old)', it)}" if it else "true" for it in (generated, in_keys))
+    is_exact = f"CASE WHEN s.is_merged THEN {keyed} ELSE {every} END"
     counted = "SELECT count(*) FILTER (WHERE result), min(writer) FROM written"
     inserted = ("true", counted)
     if generated:
-        exact = f"SELECT result FROM written INTERSECT ALL SELECT {table.image('(s.old)')} FROM {rows}"
-        inserted = (table.image("t"), f"SELECT (SELECT count(*) FROM ({exact})), min(writer) FROM written")
+        known = [f"{it.name}{it.cast}" for it in table.columns if it not in steps.added or it.name in in_keys]
+        exact = f"SELECT result FROM written INTERSECT ALL SELECT {text_of('(s.old)', known)} FROM {rows}"
+        inserted = (text_of("t", known), f"SELECT (SELECT count(*) FROM ({exact})), min(writer) FROM written")
 
     def statement(writing: str, result: str, query: str) -> str:
         return f"WITH written (writer, result) AS ({writing} RETURNING t.xmin::text, {result}) {query}"
@@ -167,9 +203,3 @@ def _attempt(
 
 def _among(failures: Sequence[_Failure]) -> str:
     return f"s.id = ANY ('{{{','.join(str(each) for it in failures for each in it.ids)}}}'::int8[])"
-
-
-def _same(one: str, other: str, columns: Sequence[str]) -> str:
-    """Returns the condition that columns of two rows have the same bytes, which can be asked for every type."""
-    left, right = (", ".join(f"{row}.{column}" for column in columns) for row in (one, other))
-    return f"record_image_eq(ROW({left}), ROW({right}))" if columns else "true"
