@@ -1,4 +1,8 @@
-"""undo: how long `psql --at` and `revert --apply` take in one lakebase with tables of 0.5 and 5 GB, while a client commits."""
+"""undo: how long `psql --at` and `revert --apply` take in one lakebase with tables of 0.5 and 5 GB, while a client commits.
+
+LAKEBASE_BENCH_UNDO_ROWS and LAKEBASE_BENCH_UNDO_MANY set the rows of the large table and of the large mistake, and
+LAKEBASE_BENCH_UNDO_ROUNDS the rounds. The goals hold for the defaults.
+"""
 
 import os
 import re
@@ -15,13 +19,15 @@ from lakebase_operator.platform.local import procfs
 from lakebase_testing.clients import Inserters, create_table, longest_gap
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number, value
+from lakebase_testing.undoing import commit
 
-ROUNDS = 3
-# A row takes 205 bytes of its table.
-SMALL_ROWS = 2_500_000
-LARGE_ROWS = 25_000_000
+ROUNDS = int(os.environ.get("LAKEBASE_BENCH_UNDO_ROUNDS", "3"))
+ROW_BYTES = 205
+LARGE_ROWS = int(os.environ.get("LAKEBASE_BENCH_UNDO_ROWS", "25_000_000"))
+SMALL_ROWS = LARGE_ROWS // 10
 FEW_ROWS = 1000
-MANY_ROWS = 1_000_000
+MANY_ROWS = int(os.environ.get("LAKEBASE_BENCH_UNDO_MANY", "1_000_000"))
+CUSTOMERS = 1000
 _COPY_ROWS = 100_000
 _SAMPLE_SECONDS = 0.2
 
@@ -51,33 +57,38 @@ def measure() -> Generator[Row]:
             large.append(revert(lakebase, "large", FEW_ROWS, LARGE_ROWS // FEW_ROWS))
         reads = [first_row_seconds(lakebase, "large") for _ in range(ROUNDS)]
         yield from rows(small, large, reads, revert(lakebase, "large", MANY_ROWS, 1))
+        yield fact("undo-previewed", f"`--apply` of {FEW_ROWS:,} rows after a preview", "s", after_preview_seconds(lakebase))
+        what = f"one customer of {CUSTOMERS:,} in {_size(LARGE_ROWS)} back to a time"
+        yield fact("undo-customer", what, "s", customer_seconds(lakebase), 30.0)
 
 
 def rows(small: list[Revert], large: list[Revert], reads: list[float], many: Revert) -> list[Row]:
     """The figures beside their goals."""
     pairs = [(ours.seconds, reference.seconds) for ours, reference in zip(large, small, strict=True)]
-    few = f"reverting {FEW_ROWS:,} scattered rows of 5 GB"
+    few = f"reverting {FEW_ROWS:,} scattered rows of {_size(LARGE_ROWS)}"
     wait_seconds = max(it.commit_wait_seconds for it in (*small, *large, many))
     return [
-        fact("undo-psql", "`psql --at` of 5 GB, until the first row", "s", statistics.median(reads), 3.0),
+        fact("undo-psql", f"`psql --at` of {_size(LARGE_ROWS)}, until the first row", "s", statistics.median(reads), 3.0),
         fact("undo-few", few, "s", statistics.median(it.seconds for it in large), 10.0),
-        compare("undo-few-ratio", f"{few} ÷ of 0.5 GB", "s", pairs, 1.3, "lower"),
-        fact("undo-many", f"reverting {MANY_ROWS:,} rows", "s", many.seconds, 60.0),
+        compare("undo-few-ratio", f"{few} ÷ of {_size(SMALL_ROWS)}", "s", pairs, 1.3, "lower"),
+        fact("undo-many", f"reverting {MANY_ROWS:,} rows", "s", many.seconds),
         fact("undo-mistake", "the wrong UPDATE of these rows", "s", many.mistake_seconds),
+        compare("undo-many-ratio", "that revert ÷ the wrong UPDATE", "s", [(many.seconds, many.mistake_seconds)], 1.5, "lower"),
         fact("undo-memory", "the memory of that revert", "MiB", many.memory_mib, 300.0),
         fact("undo-commits", "a client's longest wait for a commit during these reverts", "s", wait_seconds),
     ]
 
 
 def load(lakebase: LocalLakebase, table: str, count: int) -> None:
-    """Creates a table as a vacuum would leave it."""
+    """Creates a table as a vacuum would leave it. The customers' rows are interleaved, so each of one customer is in another block."""
     with lakebase.connect() as connection:
         with connection.transaction():
-            columns = "id bigint, balance int default 0, note char(160) default 'note'"
+            columns = "id bigint, balance int default 0, customer int, note char(156) default 'note'"
             connection.execute(f"create table {table} ({columns})".encode())
-            with connection.cursor().copy(f"copy {table} (id) from stdin (freeze)".encode()) as copy:
+            with connection.cursor().copy(f"copy {table} (id, customer) from stdin (freeze)".encode()) as copy:
                 for first in range(0, count, _COPY_ROWS):
-                    copy.write("".join(f"{key}\n" for key in range(first, min(first + _COPY_ROWS, count))))
+                    keys = range(first, min(first + _COPY_ROWS, count))
+                    copy.write("".join(f"{key}\t{key % CUSTOMERS}\n" for key in keys))
         connection.execute(f"alter table {table} add primary key (id)".encode())
         connection.execute(f"vacuum analyze {table}".encode())
         size = number(connection, f"select pg_table_size('{table}')")
@@ -120,6 +131,35 @@ def revert(lakebase: LocalLakebase, table: str, count: int, distance: int) -> Re
     return result
 
 
+def after_preview_seconds(lakebase: LocalLakebase) -> float:
+    """Times the `--apply` that follows a preview."""
+    spoiled = f"id = any (array(select generate_series(1, {LARGE_ROWS - 1}, {LARGE_ROWS // FEW_ROWS})))"
+    with lakebase.connect() as connection, _writer(lakebase):
+        xid = commit(connection, f"update large set balance = -1 where {spoiled}")
+        lakebase.wait_page_server(0, after_generation=0, timeout_seconds=600)
+        _seconds(lakebase, "revert", xid)
+        lakebase.wait_status("the past's branches to be removed", lambda it: len(it.branches) == 1 and not it.removing)
+        seconds = _seconds(lakebase, "revert", xid, "--apply")
+        assert number(connection, f"select count(*) from large where {spoiled} and balance <> 0") == 0
+    _await_removal(lakebase)
+    return seconds
+
+
+def customer_seconds(lakebase: LocalLakebase) -> float:
+    """Spoils all rows of one customer, and times their return. Its index comes last, since it would slow the other mistakes."""
+    with lakebase.connect() as connection:
+        connection.execute("create index on large (customer); analyze large")
+        with _writer(lakebase):
+            moment = str(value(connection, "select clock_timestamp()::text"))
+            commit(connection, "update large set balance = -1 where customer = 7", "update large set balance = 1 where id = 8")
+            lakebase.wait_page_server(0, after_generation=0, timeout_seconds=600)
+            seconds = _seconds(lakebase, "revert", "--to", moment, "--where", "customer = 7", "--except=small", "--apply")
+        assert number(connection, "select count(*) from large where customer = 7 and balance = 0") == LARGE_ROWS // CUSTOMERS
+        assert number(connection, "select balance from large where id = 8") == 1
+    _await_removal(lakebase)
+    return seconds
+
+
 def first_row_seconds(lakebase: LocalLakebase, table: str) -> float:
     """Times `psql --at` up to a row that was deleted since."""
     with lakebase.connect() as connection, _writer(lakebase) as writer:
@@ -136,6 +176,20 @@ def first_row_seconds(lakebase: LocalLakebase, table: str) -> float:
     _await_removal(lakebase)
     print(f"  psql --at: {seconds:.2f} s", flush=True)
     return seconds
+
+
+def _seconds(lakebase: LocalLakebase, *arguments: str) -> float:
+    began_at = time.monotonic()
+    with lakebase.spawn(*arguments) as command:
+        told, errors = command.communicate()
+    assert command.returncode == 0, f"{told}{errors}"
+    seconds = time.monotonic() - began_at
+    print(f"  {' '.join(arguments)}: {seconds:.2f} s", flush=True)
+    return seconds
+
+
+def _size(row_count: int) -> str:
+    return f"{float(f'{row_count * ROW_BYTES / 1e9:.1g}'):g} GB"
 
 
 def _writer(lakebase: LocalLakebase) -> Inserters:

@@ -574,6 +574,7 @@ def test_undoing_in_a_drawn_schema_leaves_what_stock_postgresql_has(
 @pytest.mark.promise("The commands of the manual work as they are written")
 def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_path: Path) -> None:
     """Runs every block of docs/guides/undo.md with other transaction IDs, and pastes the statements that its outputs show."""
+    began = str(value(app, "SELECT pg_current_wal_insert_lsn()::text"))
     commit(
         app,
         "CREATE TABLE orders (id int PRIMARY KEY, status text, note text)",
@@ -583,7 +584,9 @@ def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_
     )
     ids = {"81240": commit(app, "UPDATE orders SET status = 'cancelled'"), "81302": commit(app, "DROP TABLE invoices")}
     commit(
-        app, "UPDATE orders SET status = 'cancelled' WHERE id = 7; UPDATE orders SET note = 'call first' WHERE id = 12"
+        app,
+        "UPDATE orders SET status = 'cancelled' WHERE id = 7; UPDATE orders SET status = 'sent' WHERE id = 12",
+        "UPDATE orders SET note = 'call first' WHERE id = 20",
     )
     with superuser(lakebase) as connection:
         connection.execute("CREATE DATABASE shop STRATEGY file_copy")
@@ -595,10 +598,13 @@ def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_
     (tmp_path / ".lakebase").symlink_to(stored(lakebase).directory.root)
     guide = TOP / "docs/guides/undo.md"
     text = re.sub("|".join(ids), lambda it: ids[it[0]], "".join(blocks(guide, "")))
+    # Reading the WAL of the earlier tests would only take time.
+    text = text.replace("'1 hour ago'", began)
     assert guide.read_text().count("```") == 2 * len(list(blocks(guide, ""))), "every block is a plain one"
 
     def without_numbers(output: str) -> list[str]:
-        return [re.sub(r"\d[\d,]*", "0", line.rstrip()) for line in output.rstrip().splitlines()]
+        # The width of a number changes the padding after it.
+        return [re.sub(r"\d[\d,]* *", "0", line.rstrip()) for line in output.rstrip().splitlines()]
 
     for command, shown in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", text, re.MULTILINE):
         # The guide shows no progress lines.
@@ -612,6 +618,7 @@ def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_
             in_lakebase(lakebase, "app").run(statement)
 
     assert rows(app, "SELECT id FROM orders WHERE status <> 'paid' ORDER BY id") == [(7,), (12,)]
+    assert rows(app, "SELECT id, status FROM orders WHERE note IS NOT NULL") == [(20, "paid")]
     assert number(app, "SELECT count(*) FROM invoices") == 5120
     assert rows(app, f"SELECT nspname FROM pg_namespace WHERE nspname ~ '^recovered_({'|'.join(ids.values())})$'") == []
     in_lakebase(lakebase).run("DROP DATABASE shop")
