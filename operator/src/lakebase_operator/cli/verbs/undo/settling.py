@@ -36,7 +36,11 @@ from lakebase_operator.user_messages import CommandFailed
 RECOVER = "To get a copy of a table's earlier rows, use `recover --table`."
 
 # With 4MB, a million rows are joined in hundreds of batches. With the default target, ANALYZE reads 240 MB of each table.
-_SETTINGS = "SET LOCAL work_mem = '32MB'; SET LOCAL default_statistics_target = 10"
+# Reading ahead in a temporary table can pin all its buffers, and fail with "no empty local buffer available".
+_SETTINGS = """
+SET LOCAL work_mem = '32MB'; SET LOCAL default_statistics_target = 10;
+SET temp_buffers = '32MB'; SET LOCAL maintenance_io_concurrency = 1
+"""
 _TRIALS_MAX = 10
 """The rows are written again, without those that PostgreSQL has refused, at most so many times. Then the command refuses."""
 _TRIALS_REINSERTING = 3
