@@ -168,6 +168,19 @@ def test_a_paused_lakebase_is_rendered_like_any_other() -> None:
     assert objects_of(demo(paused=True, fenced=True), "", defaults) == objects_of(demo(), "", defaults)
 
 
+@pytest.mark.parametrize("names", [["database"], ["cluster", "database"]])
+def test_render_takes_the_files_of_up(names: list[str], capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    """Regression: it refused a Database, alone or beside its lakebase."""
+    file = tmp_path / "all.yaml"
+    file.write_text("---\n".join((TOP / "examples" / f"{name}.yaml").read_text() for name in names))
+
+    assert main(["render", "-f", str(file)]) == 0
+
+    printed = capsys.readouterr().out
+    assert "# The Database orders is valid" in printed
+    assert ("kind: Pod" in printed) == ("cluster" in names)
+
+
 def test_render_reports_manifest_errors(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     """`render` refuses the same manifests as `kubectl apply` and `local up`."""
     file = tmp_path / "cluster.yaml"

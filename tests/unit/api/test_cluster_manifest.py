@@ -1,6 +1,7 @@
 """The manifest that a user writes: the example is valid, and each mistake is reported with its path and the correction."""
 
 from pathlib import Path
+from typing import cast
 
 import pytest
 import yaml
@@ -469,3 +470,21 @@ def test_defaults_are_a_whole_cluster() -> None:
     spec = ClusterSpec.model_validate({"objectStorage": {"url": "s3://bucket"}})
 
     assert (spec.safekeepers.count, spec.compute.replicas, spec.page_servers.shards) == (3, 2, None)
+
+
+@pytest.mark.parametrize(
+    ("path", "value", "text"),
+    [
+        ("maintenance", {"window": "0 2 * * SAT", "timezone": "UTC"}, "did you mean timeZone?"),
+        ("roles", [{"name": "shop", "createDB": True}], "did you mean createdb?"),
+        ("bootstrap.initdb", {"postInitSql": []}, "did you mean postInitSQL?"),
+        ("standby", {"from": yaml.safe_load(EXAMPLE)["spec"]["objectStorage"]["url"]}, "standby.from lies within"),
+        ("compute", {"autoscale": {"memory": {"min": "64Mi", "max": "1Gi"}}}, "less than the 128MB"),
+    ],
+)
+def test_likely_slips_are_named(path: str, value: object, text: str) -> None:
+    """Regression: the last two were accepted, and the others got no hint."""
+    document = with_spec(path, value)
+    cast("dict[str, dict[str, object]]", document["spec"])["objectStorage"].pop("endpoint", None)
+
+    assert text in problems_of(document)[0]

@@ -24,7 +24,7 @@ from lakebase_operator.api.database import Tenants
 from lakebase_operator.api.lakehouse import Lakehouse
 from lakebase_operator.api.maintenance import Maintenance
 from lakebase_operator.api.meta import ClusterMetadata
-from lakebase_operator.api.model import Model, rules
+from lakebase_operator.api.model import ACCEPTED, Model, rules
 from lakebase_operator.api.object_storage import (
     ObjectStorage,
     SecretReference,
@@ -43,6 +43,7 @@ SHARDS_MAX = 256
 """Most page servers of one lakebase. The engine accepts 4,096, but more than this limit have not been tested."""
 _REPLACE_AFTER_ADVICE = "each restart of a node would cost a copy of the log: write at least 1min"
 _DETECTION_ADVICE = "below 500ms every hiccup is a failover, above 10min it is none: write a value between them"
+_SHARED_BUFFERS_BYTES_MIN = 128 << 20
 SHARDS_BY_SIZE_MAX = 64
 """Without `shards` and `autoscale` no more page servers are added, and the status warns instead."""
 PERIOD_MS_MAX = 3650 * 86_400_000
@@ -400,6 +401,31 @@ class ClusterSpec(Model):
             problems := [problem for line in postgres.hba if (problem := check_behind_pooler(line))]
         ):
             raise ValueError("; ".join(problems))
+        return value
+
+    @field_validator("object_storage")
+    @classmethod
+    def _apart_from_the_stream(cls, value: ObjectStorage, info: ValidationInfo) -> ObjectStorage:
+        standby: Standby | None = info.data.get("standby")
+        if standby is not None and info.context != ACCEPTED and value.contains(standby.storage):
+            raise ValueError(
+                f"spec.standby.from lies within {value.url!r}: write the other lakebase's backup.to.url there, "
+                "and here another place for the standby's own pages"
+            )
+        return value
+
+    @field_validator("compute")
+    @classmethod
+    def _holds_the_buffers(cls, value: Compute, info: ValidationInfo) -> Compute:
+        postgres: Postgres | None = info.data.get("postgres")
+        memory = value.autoscale.memory if value.autoscale else None
+        if postgres is None or memory is None or info.context == ACCEPTED:
+            return value
+        if memory.min < _SHARED_BUFFERS_BYTES_MIN and "shared_buffers" not in map(str.lower, postgres.parameters):
+            raise ValueError(
+                "autoscale.memory.min is less than the 128MB that shared_buffers alone take: write more, as in 512Mi, "
+                "or lower shared_buffers in spec.postgres.parameters"
+            )
         return value
 
     @field_validator("backup")

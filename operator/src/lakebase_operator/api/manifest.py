@@ -2,10 +2,12 @@
 
 import unicodedata
 from collections.abc import Sequence
-from typing import cast
+from difflib import get_close_matches
+from typing import cast, get_args
 
 import yaml
-from pydantic import ValidationError
+from pydantic import BaseModel, ValidationError
+from pydantic.alias_generators import to_camel
 from pydantic_core import ErrorDetails
 
 from lakebase_operator.api.branch import Branch
@@ -17,6 +19,7 @@ from lakebase_operator.naming import API_GROUP
 
 PROBLEMS_SHOWN_MAX = 20
 """Without a limit, a file that is no manifest at all would fill screens with problems."""
+_LIKENESS_MIN = 0.8
 
 
 class ManifestError(ValueError):
@@ -64,7 +67,7 @@ def parse_cluster(document: object, *, is_checked: bool = False, is_accepted: bo
         extra, context = "ignore" if is_checked else None, ACCEPTED if is_accepted else None
         return LakebaseCluster.model_validate(document, extra=extra, context=context)
     except ValidationError as error:
-        raise ManifestError(_problems(error)) from error
+        raise ManifestError(_problems(error, LakebaseCluster)) from error
 
 
 def read_manifests(text: str | bytes, *, storage_url: str | None = None) -> tuple[LakebaseCluster | None, list[Branch]]:
@@ -108,7 +111,7 @@ def parse_branch(document: object, *, is_checked: bool = False, is_accepted: boo
         extra, context = "ignore" if is_checked else None, ACCEPTED if is_accepted else None
         branch = Branch.model_validate(fields, extra=extra, context=context)
     except ValidationError as error:
-        raise ManifestError(_problems(error)) from error
+        raise ManifestError(_problems(error, Branch)) from error
     name, spec = branch.metadata.name, branch.spec
     if name == spec.cluster:
         raise ManifestError([f"metadata.name: {name!r} is the name of the lakebase: choose another name"])
@@ -139,7 +142,7 @@ def parse_database(document: object, *, is_checked: bool = False) -> Database:
     try:
         return Database.model_validate(document, extra="ignore" if is_checked else None)
     except ValidationError as error:
-        raise ManifestError(_problems(error)) from error
+        raise ManifestError(_problems(error, Database)) from error
 
 
 def _is_database(document: object) -> bool:
@@ -179,8 +182,8 @@ def _yaml_problem(error: Exception) -> str:
     return text if begin is None or begin.line == mark.line else f"{text}, {error.context} of line {begin.line + 1}"
 
 
-def _problems(error: ValidationError) -> list[str]:
-    lines = [f"{_path(problem['loc'])}: {_what_to_write(problem)}" for problem in error.errors(include_url=False)]
+def _problems(error: ValidationError, model: type[BaseModel]) -> list[str]:
+    lines = [f"{_path(it['loc'])}: {_what_to_write(it, model)}" for it in error.errors(include_url=False)]
     if len(lines) > PROBLEMS_SHOWN_MAX:
         lines = [*lines[:PROBLEMS_SHOWN_MAX], f"and {len(lines) - PROBLEMS_SHOWN_MAX} more"]
     return lines
@@ -193,9 +196,29 @@ def _path(location: tuple[int | str, ...]) -> str:
     return path or "the manifest"
 
 
-def _what_to_write(problem: ErrorDetails) -> str:
+def _meant(model: type[BaseModel], location: tuple[int | str, ...]) -> str:
+    """Returns the field whose name is nearest to the unknown one at this location; empty if none is near."""
+    kinds: list[object] = [model]
+    names: dict[str, str] = {}
+    for part in (str(it) for it in location if not isinstance(it, int)):
+        # Unwraps optional fields, lists and annotations.
+        for kind in kinds:
+            kinds += get_args(kind)
+        models = (it for it in kinds if isinstance(it, type) and not get_args(it) and issubclass(it, BaseModel))
+        fields = {
+            str(field.validation_alias or to_camel(name)): field
+            for it in models
+            for name, field in it.model_fields.items()
+        }
+        names, kinds = {name.lower(): name for name in fields}, [fields[part].annotation] if part in fields else []
+    return next((names[it] for it in get_close_matches(str(location[-1]).lower(), names, 1, _LIKENESS_MIN)), "")
+
+
+def _what_to_write(problem: ErrorDetails, model: type[BaseModel]) -> str:
     context = problem.get("ctx", {})
     match problem["type"]:
+        case "extra_forbidden" if meant := _meant(model, problem["loc"]):
+            return f"there is no such field: did you mean {meant}?"
         case "extra_forbidden":
             return "there is no such field: remove it, or look for a spelling mistake"
         case "missing":

@@ -6,7 +6,7 @@ from pathlib import Path
 from lakebase_operator import naming
 from lakebase_operator.api.backup import VerificationInterval
 from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
-from lakebase_operator.api.manifest import ManifestError, read_cluster
+from lakebase_operator.api.manifest import ManifestError, read_databases, read_manifests
 from lakebase_operator.api.status import Bootstrap, ClusterStatus, ComputeGrant, ShardGrant
 from lakebase_operator.cli.kubernetes.yaml_output import as_yaml
 from lakebase_operator.plan.job_model import RunJob
@@ -45,11 +45,18 @@ _IDS = tuple(f"00000000-0000-4000-8000-{number:012d}" for number in range(64))
 def render(namespace: str | None, *, file: Path, engine_image: str | None, operator_image: str | None) -> None:
     """Prints the objects for a manifest file as YAML."""
     try:
-        cluster = read_cluster(file.read_bytes())
+        text = file.read_bytes()
+        (cluster, branches), databases = read_manifests(text), read_databases(text)
     except OSError as error:
         raise CommandFailed(f"{file}: {error.strerror}") from error
     except ManifestError as error:
         raise CommandFailed("\n  ".join([f"{file} is invalid:", *error.problems])) from error
+    for branch in branches:
+        print(f"# The Branch {branch.metadata.name} is valid. Its objects are not shown.")
+    for database in databases:
+        print(f"# The Database {database.metadata.name} is valid. It gets only a Secret with its login.")
+    if cluster is None:
+        return
     name = cluster.metadata.name
     print(
         f"# The objects that the operator would create for {name}, with placeholder UUIDs: for review, "
