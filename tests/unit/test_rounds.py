@@ -350,3 +350,37 @@ def test_healthy_lakebases_put_off_a_round_while_others_fail_over(
 
     asyncio.run(whole())
     assert healthy.asked == expected
+
+
+@pytest.mark.parametrize("is_unused", [False, True])
+def test_resting_saves_glances_and_delays_no_failover(
+    well: Observed, clock: Clock, monkeypatch: pytest.MonkeyPatch, is_unused: bool
+) -> None:
+    """The primary freezes right after an answer. Its silence counts from the glance that would usually have followed."""
+    platform, pauses, seen = Watched(replace(well, is_unused=is_unused)), list[float](), list[Observed]()
+
+    async def pause(_: asyncio.Event, seconds: float) -> None:
+        pauses.append(seconds)
+        clock.now += seconds
+
+    def planner(cluster: Declared, observed: Observed) -> Plan:
+        seen.append(observed)
+        return plan(cluster, observed)
+
+    monkeypatch.setattr("lakebase_operator.platform.rounds.wait_until", pause)
+
+    async def whole() -> float:
+        rounds = Rounds(platform, planner, Metrics(CollectorRegistry()), lambda event: None)
+        await rounds.make(demo)
+        clock.now += 60
+        await rounds.make(demo)
+        frozen = replace(well.computes["demo-0"], age_ms=500, silent_ms=500, failures=1)
+        platform.observed = replace(platform.observed, computes={**well.computes, "demo-0": frozen})
+        for _ in range(2):
+            await rounds.make(demo)
+        return pauses[1]
+
+    glance_seconds = asyncio.run(whole())
+
+    assert glance_seconds == (0.75 if is_unused else 0.15)
+    assert seen[-1].computes["demo-0"].silent_ms == pytest.approx(500 + 1000 * (glance_seconds - 0.15), abs=10)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from lakebase_operator.api.proxy import WAKING
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import STANDBY_PHASE, Handover, HandoverPhase, StreamStatus
 from lakebase_operator.plan.reports import CallProblem
@@ -324,6 +325,45 @@ def test_the_next_server_takes_over_a_connection_without_an_answer(tmp_path: Pat
         assert it.c.earlier == START
 
     run(tmp_path, story)
+
+
+def test_clients_wait_longer_for_a_wake(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: a wake took 12 s on a busy machine, and the application had exited after 10 s."""
+    monkeypatch.setattr(local_proxy, "_WAIT_SECONDS", 0.05)
+
+    async def story() -> None:
+        async with scene(tmp_path) as it:
+            it.files.set([], [], why=WAKING)
+            await asyncio.to_thread(wait_for, "the route", lambda: it.files.forwarded() == it.files.wanted())
+            named = asyncio.ensure_future(it.name(Port.READ_WRITE))
+            _, writer = await it.connect(Port.READ_WRITE)
+            writer.write(START)
+            await asyncio.sleep(0.3)
+            assert (it.files.forwarded() or it.files.wanted()).waiting == 1
+            await it.set([it.a.target], [])
+            assert await named == "a"
+
+    asyncio.run(story())
+
+
+def test_the_operator_is_told_whether_clients_are_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It looks less often without them. An idle session counts as a client."""
+    monkeypatch.setattr(local_proxy, "_UNUSED_SECONDS", 0.05)
+    monkeypatch.setattr(local_proxy, "_POLL_SECONDS", 0.02)
+
+    async def story() -> None:
+        async with scene(tmp_path) as it:
+
+            def is_unused() -> bool:
+                return (it.files.forwarded() or it.files.wanted()).is_unused
+
+            await asyncio.to_thread(wait_for, "no use", is_unused)
+            assert await it.name(Port.READ_ONLY) in ("b", "c")
+            await asyncio.to_thread(wait_for, "use", lambda: not is_unused())
+            it.writers[0].close()
+            await asyncio.to_thread(wait_for, "no use again", is_unused)
+
+    asyncio.run(story())
 
 
 @pytest.mark.parametrize("greeting", [START, SSL_REQUEST + START])

@@ -53,6 +53,15 @@ def test_safekeepers_that_are_all_away_are_named() -> None:
     assert told(replace(observed, stored=None))["WriteQuorum"] == ("False", "NoMajority")
 
 
+def test_a_replica_that_waits_for_a_checkpoint_does_not_read_like_lost_data() -> None:
+    """Regression: a slow first `up` printed the agent's "0/47497A8 is no longer kept"."""
+    observed = with_compute(OBSERVED, "demo-1", state="waiting_for_checkpoint", last_error="0/4 is no longer kept")
+
+    degraded = conditions(plan(cluster(), observed))["Degraded"]
+
+    assert degraded.message == "demo-1 starts as a replica after the next checkpoint of demo-0"
+
+
 def test_an_extra_compute_is_no_replica_that_is_behind() -> None:
     """Regression: a lakebase without replicas said `ReplicaBehind`."""
     observed = with_compute(OBSERVED, "demo-1", state="recovering", last_error="no safekeeper answers")

@@ -211,3 +211,12 @@ def test_among_many_lakebases_only_the_words_about_a_young_phase_go_unwritten() 
     assert writes(young, 300, term=before.term + 1)
     assert writes(young, 300, Event("ComputeLost", "demo-2"))
     assert writes(replace(young, now_ms=young.now_ms + PASSING_MS), 300)
+
+
+def test_only_a_healthy_lakebase_without_clients_rests(well: Observed) -> None:
+    """An idle lakebase on a laptop kept the operator at 3 % of a core."""
+    unused = replace(well, is_unused=True)
+
+    assert seconds(unused, lakebases=1) == 5
+    assert seconds(well, lakebases=1) == seconds(unused, lakebases=1, still=10) == 1
+    assert seconds(silent(unused, "demo-1", 500), lakebases=1) < 1

@@ -187,6 +187,16 @@ def test_a_branch_of_a_sleeping_lakebase_starts_and_then_sleeps_too() -> None:
     assert "Waking" not in [event.reason for event in world.events]
 
 
+def test_clients_of_a_slow_wake_are_told_so() -> None:
+    """Regression: they read only that there is no primary."""
+    world = asleep(has_local_proxy=True)
+    world.host.waiting = 1
+
+    world.until("fenced", lambda: world.status.failover and world.status.failover.fenced)
+
+    assert look(world).endpoints.why.startswith("it is waking from sleep")
+
+
 def test_a_compute_that_cannot_start_is_named_to_clients_and_in_the_status() -> None:
     """A client's error is often all that its developer sees."""
     world = asleep()

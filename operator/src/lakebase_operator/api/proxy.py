@@ -13,6 +13,8 @@ STATUS_WAIT_MS_MAX = 60_000
 """A longer `wait_ms` of `GET /v1/status` is cut to this."""
 BRANCH_PORTS = range(10_000, 12_000)
 """Where a lakebase's proxy takes the clients of its branches: two ports for each, five times as many as there can be branches."""
+WAKING = "it is waking from sleep"
+"""How `Route.why` begins during a wake that has met no error."""
 
 
 @dataclass(frozen=True)

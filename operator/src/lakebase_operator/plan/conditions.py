@@ -615,6 +615,10 @@ def _behind(draft: Draft) -> Iterator[str]:
             continue
         if is_replica(report) and report.replay_lag_ms >= lag_ms_max:
             yield f"{grant.name} replays WAL more slowly than it is written: its queries see old data"
+        elif report.state == "waiting_for_checkpoint":
+            # The agent's error says that a position is "no longer kept", which is harmless but reads like lost data.
+            if stored.primary:
+                yield f"{grant.name} starts as a replica after the next checkpoint of {stored.primary}"
         elif not is_replica(report) and report.last_error:
             yield f"{grant.name} is {report.state}: {report.last_error}"
 

@@ -414,6 +414,8 @@ class Observed:
     """By member, for the roles whose record names a `report`. No observation waits for these, so each may be a round old."""
     waiting_clients: int = 0
     """The clients that wait at the local proxy, counted as in a `ProxyReport`."""
+    is_unused: bool = False
+    """The local proxy has had no client for a while. It starts a round when that changes."""
     activities: Mapping[str, LastReport[ActivityReport]] = field(default_factory=lambda: MappingProxyType({}))
     """By compute, as often as `activity.py` asks for them."""
     loads: Mapping[str, ShardLoad] = field(default_factory=lambda: MappingProxyType({}))

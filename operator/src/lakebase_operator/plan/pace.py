@@ -37,6 +37,11 @@ DORMANT_BRANCH_SECONDS = 300.0
 """The least mean pause for a lakebase whose safekeepers sleep, and for a branch that needs none. Clients and changes start a
 round at once. Only the lakebase has work that is due to the minute: backups, and the expiry of branches.
 """
+RESTING_SECONDS = 5.0
+"""The mean pause for a lakebase that `is_resting`. The end of a process, a command or a client starts a round at once."""
+RESTING_STILL_SECONDS = 30.0
+_FIRST_SILENCE_SECONDS = 0.75
+"""How long an unanswered glance and the round after it take, with room to spare."""
 GLANCES_PER_SECOND = 600
 """Glances for all lakebases together: half of one operator's capacity."""
 GLANCE_SECONDS_MAX = 1.0
@@ -71,6 +76,33 @@ def glance_seconds(usual_seconds: float, lakebases: int, detection_ms: int) -> f
     """
     patient = min(detection_ms / 1000 / GLANCES_PER_DETECTION, PATIENT_GLANCE_SECONDS_MAX)
     return max(usual_seconds, patient, min(lakebases / GLANCES_PER_SECOND, GLANCE_SECONDS_MAX))
+
+
+def is_resting(observed: Observed, plan: Plan, still_seconds: float) -> bool:
+    """Whether a healthy lakebase has no clients and nothing to do, as a developer's has most of the day.
+
+    One with a stream never rests: a standby may take over at any time.
+    """
+    status = plan.status
+    is_well = status.phase in ("Ready", "Asleep") and _is_complete(status.members) and not _silences(observed)
+    is_still = still_seconds >= RESTING_STILL_SECONDS and not (plan.steps or plan.waiting)
+    return observed.is_unused and is_well and is_still and status.stream is None
+
+
+def resting_glance_seconds(glance: float, detection_ms: int) -> float:
+    """Returns the pause between glances at a resting lakebase: a silent primary is still found within the detection time."""
+    return max(glance, min(detection_ms / 1000 - _FIRST_SILENCE_SECONDS, GLANCE_SECONDS_MAX))
+
+
+def with_earlier_silence(observed: Observed, primary: str, late_ms: int) -> Observed:
+    """Counts the primary's silence from when the usual glance would have met it, so that resting delays no failover.
+
+    It hastens none beyond the detection time either: the safekeepers, which have to agree, time the silence themselves.
+    """
+    last = observed.computes.get(primary)
+    if last is None or not last.failures or not late_ms:
+        return observed
+    return replace(observed, computes={**observed.computes, primary: replace(last, silent_ms=last.silent_ms + late_ms)})
 
 
 def round_seconds(
@@ -108,7 +140,8 @@ def round_seconds(
     silences = _silences(observed)
     if plan.status.phase in ("Ready", "Asleep") and _is_complete(plan.status.members) and not silences:
         dormant = DORMANT_SECONDS if host is None else DORMANT_BRANCH_SECONDS
-        return max(usual_seconds, calm, dormant * (0.5 + chance) if status.is_without_safekeepers else 0)
+        resting = RESTING_SECONDS if is_resting(observed, plan, still_seconds) else 0
+        return max(usual_seconds, calm, (dormant if status.is_without_safekeepers else resting) * (0.5 + chance))
     return max(usual_seconds, min(calm, min([still_seconds, *silences]) / _RAMP))
 
 

@@ -139,6 +139,11 @@ class Rounds:
         self._primary = ""
         self._primary_report: ComputeReport | None = None
         self._events: tuple[TimedEvent, ...] = ()
+        # While the lakebase rests: since when the primary has not been asked, and how much later than usual it was asked last.
+        self._resting_since: float | None = None
+        self._late_ms = 0
+        # The callers of `observe` that wait for the next round.
+        self._askers: list[asyncio.Future[Snapshot | None]] = []
 
     @property
     def snapshot(self) -> Snapshot | None:
@@ -150,11 +155,16 @@ class Rounds:
 
         read: returns the manifest. If it raises ValueError or OSError, the error is logged and nothing is planned.
         """
+        if self._resting_since is not None:
+            pause_seconds = min(time.monotonic() - self._resting_since, self._next()[1])
+            self._late_ms = max(0, int((pause_seconds - self._glance_seconds()) * 1000))
         if time.monotonic() >= self._next()[0]:
             self._pause_seconds = await self._run_round(read)
             self._round_at = self._pause_seconds + time.monotonic()
         elif not await self._glance():
-            self._round_at = 0.0
+            self._round_at, self._resting_since = 0.0, None
+        elif self._resting_since is not None:
+            self._resting_since = time.monotonic()
         round_at, glance_seconds = self._next()
         left_seconds = round_at - time.monotonic()
         is_dormant = self._observed is not None and self._observed.status.is_without_safekeepers
@@ -167,9 +177,28 @@ class Rounds:
         """Makes the next round due at once."""
         self._woken.set()
 
+    async def observe(self) -> Snapshot | None:
+        """Starts a round, and returns an observation that began after this call; None if that has failed."""
+        self._askers.append(asked := asyncio.get_running_loop().create_future())
+        self.wake()
+        try:
+            return await asked
+        finally:
+            self._askers.remove(asked)
+
+    def _answer(self, askers: list[asyncio.Future[Snapshot | None]], snapshot: Snapshot | None) -> None:
+        for asked in askers:
+            if not asked.done():
+                asked.set_result(snapshot)
+
+    def _glance_seconds(self) -> float:
+        return pace.glance_seconds(self._round_seconds, self._share.lakebases(), self._detection_ms)
+
     def _next(self) -> tuple[float, float]:
         """Returns when the next round is due, and the pause between glances until then."""
-        glance_seconds = pace.glance_seconds(self._round_seconds, self._share.lakebases(), self._detection_ms)
+        glance_seconds = self._glance_seconds()
+        if self._resting_since is not None:
+            glance_seconds = pace.resting_glance_seconds(glance_seconds, self._detection_ms)
         is_healthy = self._observed is not None and self._observed.status.phase == "Ready"
         if not (self._round_at and is_healthy and self._share.is_needed(time.monotonic())):
             return self._round_at, glance_seconds
@@ -178,20 +207,24 @@ class Rounds:
 
     async def _run_round(self, read: Callable[[], Declared]) -> float:
         """Observes, plans and applies; returns the seconds until the next round."""
+        askers, self._resting_since = list(self._askers), None
         try:
             async with self._share.turn(is_first=self._is_first):
                 self._is_first = False
                 began_at = time.monotonic()
                 outcomes = tuple(self._outcomes)
                 cluster = read()
-                observed = self._observed = replace(await self._platform.observe(cluster), outcomes=outcomes)
+                observed = replace(await self._platform.observe(cluster), outcomes=outcomes)
+                observed = self._observed = pace.with_earlier_silence(observed, self._primary, self._late_ms)
         except (StatusUnreadable, ValueError, OSError) as error:
+            self._answer(askers, None)
             self._metrics.unplanned()
             self.log_once("unplanned", f"nothing is planned: {error}")
             return self._round_seconds
         del self._outcomes[: len(outcomes)]
         self.log_once("unplanned", "")
         self._spec, self._detection_ms = cluster.spec, cluster.spec.failover.detection
+        self._answer(askers, self.snapshot)
         plan = self._planner(cluster, observed)
         if not self._has_planned and pace.awaits_first_answers(observed, plan, self._detection_ms):
             return self._round_seconds
@@ -204,8 +237,10 @@ class Rounds:
         plan = pace.without_passing_words(observed, plan, self._share.lakebases())
         is_written = await self._apply(in_effect(cluster, observed.status), plan)
         now = time.monotonic()
+        report = observed.computes.get(plan.status.primary, LastReport[ComputeReport]()).now
+        if report is not None or plan.status.primary != self._primary:
+            self._late_ms = 0
         self._primary = plan.status.primary
-        report = observed.computes.get(self._primary, LastReport[ComputeReport]()).now
         # Repeated steps are no change. Nor are steps whose status write failed: they get new UUIDs in each round.
         is_step = is_written and plan.steps and plan.steps != self._last_steps
         if is_step or not pace.is_same(self._primary_report, report):
@@ -214,6 +249,8 @@ class Rounds:
         self._metrics.round(now - began_at)
         if now - self._changed_at < pace.CHANGE_PATIENCE_SECONDS and pace.clients_wait(observed, plan):
             self._share.needed_until = now + _NEEDED_SECONDS
+        if pace.is_resting(observed, plan, now - self._changed_at):
+            self._resting_since = now
         return pace.round_seconds(
             observed,
             plan,

@@ -123,6 +123,8 @@ class Proxy:
         self.waiting = 0
         # Clients that were refused since the start, without probes.
         self.refused = 0
+        # When the last client other than a probe has left (monotonic).
+        self.left_at = time.monotonic()
         # Used only to tell a client why it is refused.
         self.tls: ssl.SSLContext | None = None
         self._title = title
@@ -323,6 +325,8 @@ class Proxy:
     def _detach(self, client: _Client) -> None:
         """Detaches a client from its server."""
         if client.offer is not None:
+            if client.offer.read != PROBE:
+                self.left_at = time.monotonic()
             client.offer.close()
         if client.server is not None:
             client.server.clients.discard(client)

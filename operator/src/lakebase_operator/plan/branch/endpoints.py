@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.proxy import WAKING
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.plan.branch_model import Host
 from lakebase_operator.plan.client_model import ProxyReport
@@ -101,7 +102,7 @@ def usable_proxy(draft: Draft) -> ProxyReport | None:
 
 
 def why_no_primary(draft: Draft) -> str:
-    """What a proxy tells a client whose time is up; empty if no problem is known.
+    """What a proxy tells a client whose time is up; empty if no cause is known.
 
     That client has not logged in, so it does not get PostgreSQL's errors, which may quote settings or data.
     """
@@ -118,7 +119,10 @@ def why_no_primary(draft: Draft) -> str:
         if refused is not None and refused.member == grant.name:
             return refused.message[:MESSAGE_CHARACTERS]
     degraded = (it.reason for it in stored.conditions if (it.type, it.status) == ("Degraded", "True"))
-    return next((f"the lakebase's status reports {reason}" for reason in degraded), "")
+    trouble = next((f"the lakebase's status reports {reason}" for reason in degraded), "")
+    if stored.is_waking:
+        return f"{WAKING}, but {trouble}" if trouble else f"{WAKING}: try again in a moment"
+    return trouble
 
 
 def _read_only_members(draft: Draft, primary: str) -> tuple[str, ...]:

@@ -8,11 +8,12 @@ connection that closes when the session ends.
 import asyncio
 import json
 import logging
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
-from lakebase_operator.api.proxy import Route, Target
+from lakebase_operator.api.proxy import WAKING, Route, Target
 from lakebase_operator.platform.local.files import publish, read_as, write_durably
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.local.waking import wait_for, waking
@@ -24,8 +25,11 @@ _log = logging.getLogger("lakebase.local_proxy")
 # How often the targets file is reread without a wake-up; less often during sleep, which may be that of 200 branches.
 _POLL_SECONDS = 1.0
 _ASLEEP_POLL_SECONDS = 30.0
-# How long a client waits for a target. Below 15 s, after which PgBouncer gives up a login and backs off for as long again.
+# How long a client waits for a target. A wake starts more processes than a failover, and its first client may have no retry.
 _WAIT_SECONDS = 10.0
+_WAKE_SECONDS = 30.0
+# After this long without a client, the operator is told that it may look less often (`plan/pace.py`).
+_UNUSED_SECONDS = 30.0
 
 
 @dataclass(frozen=True)
@@ -44,6 +48,8 @@ class Targets:
     draining: list[str] = field(default_factory=list[str])
     # Only in the local proxy's confirmation: clients that have begun to log in at a port without a target.
     waiting: int = field(default=0, compare=False)
+    # Likewise: no client has been connected for `_UNUSED_SECONDS`.
+    is_unused: bool = field(default=False, compare=False)
 
     def of(self, port: Port) -> list[Target]:
         """Returns the targets of `port`."""
@@ -124,6 +130,7 @@ class LocalProxy(Proxy):
         self._ports = ports
         self._targets = Targets()
         self._reported: Targets | None = None
+        self._has_clients = False
 
     async def run(self) -> None:
         """Forwards until it is cancelled. Established sessions outlive the local proxy.
@@ -163,15 +170,20 @@ class LocalProxy(Proxy):
             return
         if wanted != self._targets:
             self._targets = wanted
+            self._wait_seconds = _WAKE_SECONDS if wanted.why.startswith(WAKING) else _WAIT_SECONDS
             primary = next(iter(wanted.read_write), None)
             read_only, draining = tuple(wanted.read_only), tuple(wanted.draining)
             self.route(Route(primary, read_only, wanted.is_fenced, wanted.is_asleep, wanted.why, draining))
 
     def _report(self) -> None:
-        known, fresh = self._reported, replace(self._targets, waiting=self.waiting)
+        # A connection that is seen only once may be the operator's probe.
+        had_clients, self._has_clients = self._has_clients, self.connections > 0
+        is_used = self.waiting > 0 or (had_clients and self._has_clients)
+        is_unused = not is_used and time.monotonic() - self.left_at >= _UNUSED_SECONDS
+        known, fresh = self._reported, replace(self._targets, waiting=self.waiting, is_unused=is_unused)
         if known is None or known != fresh:
             self._files.report(fresh)
-        elif known.waiting != fresh.waiting:
+        elif (known.waiting, known.is_unused) != (fresh.waiting, fresh.is_unused):
             try:
                 self._files.report(fresh, wakes=0 in (known.waiting, fresh.waiting))
             except OSError as error:

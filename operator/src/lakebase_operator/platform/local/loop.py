@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
+from functools import partial
 
 from prometheus_client import CollectorRegistry, start_http_server
 
@@ -27,7 +28,7 @@ from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.log_files import append_event
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.situation import measure_members, situation
-from lakebase_operator.platform.local.state_files import read_status
+from lakebase_operator.platform.local.state_files import present_status, read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.log_subject import about
@@ -57,6 +58,8 @@ _SUPERVISOR_START_SECONDS = 20.0
 # For the pace of rounds, a ready branch counts as this many lakebases: the operator shares its processors with the databases.
 # With 50 branches, each is glanced at every 0.8 s and observed every 25 s. The end of a process still starts a round at once.
 _READY_WEIGHT = 10
+# The web page has an observation renewed that is older than this, as that of a lakebase without clients is.
+_PAGE_AGE_MS_MAX = 2000
 _CALM_PHASES = ("Ready", "Asleep", "Expired", "Refused")
 
 
@@ -92,7 +95,8 @@ class Operator:
         if self._has_ui:
             with naming(ui, UI):
                 history, statements = history_for_page(self._page_servers), statements_for_page(self._primary)
-                serve(ui, {"state": self._document, "history": history, "statements": statements}, loopback)
+                state = partial(self._document, asyncio.get_running_loop())
+                serve(ui, {"state": state, "history": history, "statements": statements}, loopback)
         branches = asyncio.ensure_future(self._branches.run())
         try:
             with waking(self._directory.listener, self._woken):
@@ -104,11 +108,32 @@ class Operator:
             await self._platform.close()
             await cancel(branches)
 
-    def _document(self, chosen: str) -> str:
+    async def situation(self, branch: str) -> Situation | None:
+        """Observes the lakebase or a branch now, for `status`; None if it has no rounds, or cannot be observed.
+
+        Raises: StatusUnreadable, ValueError, OSError.
+        """
+        if (rounds := self._rounds_of(branch)) is None:
+            return None
+        directory = self._directory.of_branch(branch) if branch else self._directory
+        host = self._family.host(branch).status if branch else None
+        # Before the observation, whose own session would count as a connection.
+        measured = await asyncio.to_thread(measure_members, directory, present_status(directory), host)
+        snapshot = await rounds.observe()
+        return snapshot and situation(directory, snapshot.observed, snapshot.spec, measured)
+
+    def _rounds_of(self, branch: str) -> Rounds | None:
+        return self._branches.rounds_of(branch) if branch else self._rounds
+
+    def _document(self, loop: asyncio.AbstractEventLoop, chosen: str) -> str:
         snapshots = [rounds.snapshot for rounds in (self._rounds, *self._branches.rounds)]
         by_name = {snapshot.observed.name: snapshot for snapshot in snapshots if snapshot is not None}
         own = snapshots[0].observed.name if snapshots[0] is not None else ""
-        return document(by_name, chosen if chosen in by_name else own, time.time_ns() // 1_000_000, self._situation)
+        name, now_ms = chosen if chosen in by_name else own, time.time_ns() // 1_000_000
+        rounds = self._rounds_of("" if name == own else name)
+        if rounds is not None and name in by_name and now_ms - by_name[name].observed.now_ms > _PAGE_AGE_MS_MAX:
+            loop.call_soon_threadsafe(rounds.wake)
+        return document(by_name, name, now_ms, self._situation)
 
     def _situation(self, name: str, snapshot: Snapshot) -> Situation:
         status, host = snapshot.observed.status, snapshot.observed.host
@@ -181,6 +206,10 @@ class _Branches:
     def rounds(self) -> list[Rounds]:
         """The rounds of all branches. Safe to read from any thread."""
         return list(self._rounds.values())
+
+    def rounds_of(self, name: str) -> Rounds | None:
+        """Returns the rounds of a branch. Safe to call from any thread."""
+        return self._rounds.get(name)
 
     def wake(self) -> None:
         """Has the files of the branches read again."""

@@ -85,6 +85,7 @@ class Observer:
             lacks_login=self._site.passwords.lacks(cluster.spec),
             endpoints=_endpoints(forwarded),
             waiting_clients=forwarded.waiting,
+            is_unused=forwarded.is_unused,
         )
 
     async def glance(self, compute: str) -> LastReport[ComputeReport]:
