@@ -283,7 +283,9 @@ def test_a_log_that_ends_below_a_commit_stops_the_failover(lakebase: LocalLakeba
     )
     hold(3)
     still = lakebase.status()
-    picture = lakebase.command("status").stdout
+    shown = lakebase.command("status", check=False)
+    picture = shown.stdout
+    assert shown.returncode == 1, "scripts learn of an outage by the exit status"
 
     # A person accepts the loss. But page servers have applied the lost commits, so a new writer must not use their positions
     # again.

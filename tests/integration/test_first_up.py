@@ -1,6 +1,5 @@
 """The first `up` of a lakebase: interrupted, by an ordinary user, from an existing database, and refused."""
 
-import json
 import os
 import re
 import shutil
@@ -313,20 +312,3 @@ def test_a_port_in_use_is_named() -> None:
 
         assert f"port {port} is in use by another program: choose another --port" in line
         assert not lakebase.directory.root.exists()
-
-
-@pytest.mark.promise("`up` names a port that is in use")
-def test_a_members_port_in_use_is_named() -> None:
-    """Members keep their ports for ever, so the other program has to end. The message once suggested to remove `ports.json`: then
-    no writer found the safekeepers again, since their addresses are in the log's configuration.
-    """
-    with LocalLakebase(up=False) as lakebase, socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
-        lakebase.directory.root.mkdir()
-        (lakebase.directory.root / "ports.json").write_text(json.dumps({"demo-sk-0 append": port}))
-
-        line = _fails(lakebase)
-
-        assert f"another program on 127.0.0.1 uses port {port} (demo-sk-0 append). Stop that program" in line
-        assert "ports.json" not in line
-        assert len(line.splitlines()) == 1

@@ -9,13 +9,14 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import psycopg
@@ -136,6 +137,34 @@ def test_status_shows_the_primary_and_is_readable_by_programs(shared: LocalLakeb
     assert all(name in picture for name in ("demo-0", "demo-sk-2", "demo-ps-1"))
     assert shared.command("status", "--json").stdout.startswith("{")
     assert shared.condition("Available") == "True/PrimaryServes"
+
+
+def test_status_leaves_its_work_to_the_operator(shared: LocalLakebase) -> None:
+    """Regression: it loaded all models, which took ten times the CPU of `dsn`. Without the operator it says the same."""
+    shared.settled()
+    line = [sys.executable, "-X", "importtime", "-m", "lakebase_operator", "local", "status"]
+    line += ["--dir", str(shared.directory.root)]
+
+    asked = subprocess.run(line, capture_output=True, text=True, check=True)
+    operator = shared.process("operator")
+    assert procfs.send(operator, signal.SIGSTOP)
+    try:
+        alone = subprocess.run(line, capture_output=True, text=True, check=True)
+    finally:
+        procfs.send(operator, signal.SIGCONT)
+
+    assert ("pydantic" in asked.stderr, "pydantic" in alone.stderr) == (False, True)
+    # The figures in the first line may differ.
+    assert asked.stdout.splitlines()[1:] == alone.stdout.splitlines()[1:]
+    assert f"local dsn --dir {shared.directory.root}` prints the address with its password" in asked.stdout
+
+
+def test_psql_ignores_the_demands_for_another_server(shared: LocalLakebase, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: `PGSSLMODE=require`, left from another project, kept it from connecting."""
+    demands = {"PGSSLMODE": "require", "PGCHANNELBINDING": "require", "PGTARGETSESSIONATTRS": "standby"}
+    monkeypatch.setattr(shared, "environment", shared.environment | demands | {"PGSSLROOTCERT": "system"})
+
+    assert shared.command("psql", "-Atc", "select 1").stdout == "1\n"
 
 
 def test_the_operator_has_metrics(shared: LocalLakebase) -> None:
@@ -296,18 +325,22 @@ def test_a_killed_primary_is_started_again_from_storage_and_nothing_is_lost(lake
 
 @pytest.mark.promise("After `down` and `up`, rows, ports and password are the same")
 @pytest.mark.promise("After `down`, all members run the engine that `up` finds")
+@pytest.mark.promise("`up` replaces inner ports that other programs have taken")
 def test_down_keeps_the_data_and_up_runs_it_with_the_engine_that_it_finds(lakebase: LocalLakebase) -> None:
     """Ports and password stay the same, every acknowledged row is there, and clients continue by themselves.
 
-    Regression: after an upgrade to an engine at another path, safekeepers and page servers went on with the old program.
+    Regression: after an upgrade to an engine at another path, safekeepers and page servers went on with the old program. And
+    `up` failed if another program had taken a port that no client uses.
     """
     dsn = lakebase.dsn()
     (lakebase.root / "bin").mkdir()
     other = Path(shutil.copy(environment().lakebase, lakebase.root / "bin")).resolve()
     lakebase.command("psql", "-c", "create sequence ids; select nextval('ids')")
 
-    with load(lakebase):
+    with load(lakebase), ExitStack() as others:
         lakebase.command("down", timeout_seconds=200)
+        for what in ("demo-sk-0 append", "demo-sk-1 append", "demo-sk-0 metrics", "demo-ps-0 pages", "demo-0 postgres"):
+            others.enter_context(socket.create_server(("127.0.0.1", lakebase.directory.ports.all()[what])))
         left = left_behind(lakebase.directory.supervisor)
         lakebase.environment["LAKEBASE_BIN"] = str(other.parent)
         lakebase.up()

@@ -11,12 +11,14 @@ import pytest
 
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import LOOPBACK, OPERATOR, READ_WRITE
+from lakebase_testing.documents import TOP
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number
 from lakebase_testing.waiting import hold, wait_for
 
 SLEEP_SECONDS = 5
 CLIENTS = 100
+DATABASE = str(TOP / "examples" / "database.yaml")
 
 
 @pytest.fixture(scope="module")
@@ -26,6 +28,7 @@ def lakebase() -> Iterator[LocalLakebase]:
     made.change_compute(sleepAfter=f"{SLEEP_SECONDS}s")
     made.change(pooler={})
     with made:
+        made.command("up", "-f", DATABASE)
         with psycopg.connect(made.dsn(), autocommit=True) as connection:
             connection.execute("create table kept as select 'before sleep' as note")
         yield made
@@ -39,11 +42,12 @@ def has_the_row(dsn: str) -> bool:
 
 @pytest.mark.promise("Health checks, status, down and up leave a lakebase asleep")
 def test_commands_and_health_checks_do_not_wake(lakebase: LocalLakebase) -> None:
-    """Asleep is healthy, also after `down` and `up`."""
+    """Asleep is healthy, also after `down` and `up`. Regression: an unchanged Database woke the lakebase."""
     before = lakebase.wait_asleep()
 
     lakebase.command("down")
     up = lakebase.up().stdout
+    lakebase.command("up", "-f", DATABASE)
     with socket.create_connection((LOOPBACK, lakebase.directory.endpoint(READ_WRITE))):
         lakebase.dsn(pooler=True)
         shown = lakebase.command("status").stdout

@@ -106,7 +106,8 @@ def check_getting_started(installation: Installation) -> None:
     """Types the first steps of the manual: `up` without a manifest, a write, the kill of the primary, a read, `down`."""
     script = "".join(commands("docs/start/getting-started.md", "On this machine"))
 
-    seen = installation.output(script)
+    # The machine may have a newer PostgreSQL than the one on PATH.
+    seen = installation.output(script, {"LAKEBASE_TEST_PG": str(environment().postgres_bin)})
 
     assert "lakebase kill primary" in script
     assert f" from {(environment().postgres_bin / 'postgres').resolve().parent}\n" in seen

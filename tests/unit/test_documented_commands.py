@@ -119,8 +119,9 @@ def test_the_reference_has_exactly_the_commands_and_options_of_each_platform(
     program: str, without: str, common: set[str]
 ) -> None:
     """One page describes two programs, so a missing mark would promise an option that a platform lacks."""
+    alone = re.compile("completion|^lakebase list$")
     documented = {
-        f"{program} {command.partition('lakebase ')[2]}": options | (set[str]() if "completion" in command else common)
+        f"{program} {command.partition('lakebase ')[2]}": options | (set[str]() if alone.search(command) else common)
         for command, options in listed("commands.md", without).items()
         if not command.startswith("lakebase-operator ")
     }

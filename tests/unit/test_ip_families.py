@@ -11,7 +11,6 @@ from prometheus_client import CollectorRegistry
 from lakebase_operator.addresses import IpFamily, join_address, split_address
 from lakebase_operator.api.manifest import ManifestError, parse_cluster
 from lakebase_operator.cli.kubernetes.render import objects_of
-from lakebase_operator.cli.local.up import loopback_for
 from lakebase_operator.metrics import MetricsServer
 from lakebase_operator.naming import ANNOTATION_REVISION
 from lakebase_operator.plan.model import Endpoints, PointEndpoints, Result
@@ -20,6 +19,7 @@ from lakebase_operator.platform.kubernetes.settings import read_settings
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels
 from lakebase_operator.platform.local.directory import LOOPBACK_IPV6, Directory, Settings, is_free
 from lakebase_operator.platform.local.engine import Engine, NotReady
+from lakebase_operator.platform.local.preflight import loopback_for
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
 from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_testing.api_in_memory import ApiInMemory

@@ -41,7 +41,10 @@ def test_committed_reference_is_up_to_date(written: dict[str, str]) -> None:
         ("custom-resources.md", "| `objectStorage.url` | text | required |"),
         ("chart.md", "| `images.pullPolicy` | `Always`, `IfNotPresent`, `Never` | `IfNotPresent` |"),
         ("commands.md", "| `-f, --file FILE` | manifest: a LakebaseCluster, Branches, Databases, or several |"),
-        ("commands.md", "| `--dir D` | **Local only.** directory of the lakebase (.lakebase) |"),
+        (
+            "commands.md",
+            "| `--dir D` | **Local only.** directory of the lakebase (the nearest .lakebase, here or above) |",
+        ),
         ("commands.md", "**On Kubernetes:** Open psql as the superuser."),
         ("commands.md", "Usage: `lakebase export DIR`."),
         ("commands.md", "Usage: `kubectl lakebase export LAKEBASE`."),

@@ -36,6 +36,7 @@ HISTORY = History(begins_ms=NOW_MS - 20 * HOUR_MS - 33 * MINUTE_MS, size_bytes=1
 ROWS = """\
   connect     postgresql://app@127.0.0.1:26217/app
   read-only   postgresql://app@127.0.0.1:26218/app
+  password    `lakebase dsn` prints the address with its password
   computes    demo-0 (primary), demo-1 (replica, 0 s behind), demo-2 (replica, 0 s behind)
   survives    crashes and restarts, but not the loss of this machine or its disk
   history     back to yesterday 15:27 UTC (1.1 GiB), for point-in-time restores and branches
@@ -86,7 +87,7 @@ def test_asleep() -> None:
     lines = shown(seen(Condition.of("Asleep", True, "Unused"), phase="Asleep", sleep=sleep, primary="")).splitlines()
 
     assert lines[0] == "demo is asleep"
-    assert lines[3] == (
+    assert lines[4] == (
         "  computes    PostgreSQL was stopped today 10:00 UTC because nobody used it. "
         "The next connection starts it again, with all its data."
     )
@@ -105,7 +106,7 @@ def test_failing_over() -> None:
         "If it takes more than 15 s, look for the cause in the logs.",
         "",
     ]
-    assert "demo-0 (old primary, not running), demo-1 (becoming the primary)" in lines[6]
+    assert "demo-0 (old primary, not running), demo-1 (becoming the primary)" in lines[7]
     assert "longer than usual" in late
     assert "waiting     failover: demo-1 is promoting" in late
 
@@ -145,6 +146,13 @@ def test_disk_filling() -> None:
         "named with --dir. Also check that object storage works and that every replication slot is being read: otherwise WAL "
         f"accumulates on the disk.\n\n{ROWS}"
     )
+
+
+def test_a_full_disk_is_an_outage_before_a_safekeeper_needs_space() -> None:
+    """Regression: an idle lakebase was called healthy while inserts failed."""
+    text = shown(replace(seen(), measured=Measured(free_bytes={"demo-sk-0": 0})))
+
+    assert text.startswith("demo accepts no writes\n  problem     The disk is full.")
 
 
 def test_backup_failed() -> None:
@@ -255,6 +263,7 @@ def test_a_branch_on_kubernetes_has_its_service_and_survives_what_its_lakebase_d
         "demo is healthy\n"
         "  connect     postgresql://app@demo-rw.ns:5432/app\n"
         "  read-only   postgresql://app@demo-ro.ns:5432/app\n"
+        "  password    `kubectl lakebase dsn demo` prints the address with its password\n"
         "  computes    demo-0 (primary), demo-1 (replica), demo-2 (replica, 3 s behind)\n"
         "  survives    the loss of a zone\n"
         "  branch of   shop as of today 09:00 UTC\n"

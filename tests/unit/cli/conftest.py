@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lakebase_operator.cli.local.up import declare
+from lakebase_operator.cli.local.declare import declare
 from lakebase_operator.cli.person import Person
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine

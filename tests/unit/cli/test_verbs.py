@@ -14,7 +14,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.maintenance import NOW
 from lakebase_operator.api.pooler import RECONNECTED
 from lakebase_operator.cli import commands_and_options
-from lakebase_operator.cli.local.up import declare
+from lakebase_operator.cli.local.declare import declare
 from lakebase_operator.cli.parsing import Program, Verb
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.users import OtherLogins, find_user
@@ -555,5 +555,5 @@ def test_no_verb_lacks_its_success() -> None:
 
     # These two are conversations with real servers: see `test_undo.py` of the integration tests and the scenarios.
     shared = {*SUCCESSES, "revert", "recover"}
-    assert verbs(commands_and_options.lakebase()) - {"up", "down", "ui", "kill", "freeze"} == shared
+    assert verbs(commands_and_options.lakebase()) - {"up", "down", "list", "ui", "kill", "freeze"} == shared
     assert verbs(commands_and_options.plugin()) - {"report", "render"} == shared

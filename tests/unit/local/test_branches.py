@@ -16,7 +16,7 @@ from lakebase_operator.api.branch_status import BranchEntry, BranchState
 from lakebase_operator.api.manifest import parse_branch
 from lakebase_operator.api.status import ClusterStatus, ComputeGrant, Identity, ShardGrant
 from lakebase_operator.cli.local.branches import check_branches
-from lakebase_operator.cli.local.up import declare
+from lakebase_operator.cli.local.declare import declare
 from lakebase_operator.platform.local import branches, takeover
 from lakebase_operator.platform.local.branch_homes import is_deleted
 from lakebase_operator.platform.local.branch_removal import remove_strays, tear_down

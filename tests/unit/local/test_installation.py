@@ -42,6 +42,16 @@ def test_a_postgres_of_another_version_is_passed_over(tmp_path: Path, monkeypatc
         find_engine()
 
 
+def test_default_is_made_for_development(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Django's `manage.py test` creates a database. LAKEBASE_TEST_PG would name the major."""
+    monkeypatch.delenv("LAKEBASE_TEST_PG")
+
+    spec = read_wish(Directory(tmp_path), None).manifest.spec
+
+    assert spec.postgres.major_version == 18
+    assert [(role.name, role.createdb, role.superuser) for role in spec.roles] == [("app", True, False)]
+
+
 def test_default_has_a_replica_three_safekeepers_and_a_page_server(tmp_path: Path) -> None:
     """The manual promises these numbers, and shows the manifest."""
     spec = read_wish(Directory(tmp_path), None).manifest.spec

@@ -14,8 +14,9 @@ import lakebase_operator
 from control_plane.clusters import demo
 from lakebase_operator.api.manifest import parse_branch
 from lakebase_operator.cli.local.branches import LocalBranches, apply_branches
+from lakebase_operator.cli.local.declare import declare
 from lakebase_operator.cli.local.target import LocalTarget
-from lakebase_operator.cli.local.up import bring_up, declare
+from lakebase_operator.cli.local.up import bring_up
 from lakebase_operator.platform.local.directory import OPERATOR, Directory, Settings
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.platform.local.members import MARK, WantedMember

@@ -1,13 +1,19 @@
 """Ports of several lakebases on one machine: a port belongs to one lakebase from the moment of its choice."""
 
 import gc
+import json
 import socket
 from pathlib import Path
 
 import pytest
 
-from lakebase_operator.platform.local.directory import Ports, is_free, port_range
-from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.api.manifest import read_databases
+from lakebase_operator.platform.local.database_files import DatabaseFiles
+from lakebase_operator.platform.local.directory import Directory, Ports, Settings, is_free, port_range
+from lakebase_operator.platform.local.engine import Engine, NotReady
+from lakebase_operator.platform.local.known_directories import remember
+from lakebase_operator.platform.local.port_changes import choose_ports
+from lakebase_testing.documents import TOP
 
 NAMES = ["read-write", "read-only", "operator metrics"]
 
@@ -78,3 +84,48 @@ def test_ports_of_a_removed_member_are_free_again(tmp_path: Path) -> None:
 
     assert ports.all() == {"demo-ps-10 pages": kept}
     assert (is_unclaimed(gone), is_unclaimed(kept)) == (True, False)
+
+
+@pytest.fixture
+def stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Directory:
+    """A stopped lakebase, which is the user's only one."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    directory = Directory(tmp_path / "stopped")
+    directory.create(Settings("demo", Engine("", "", "", ""), ""))
+    remember(directory.root)
+    return directory
+
+
+def test_client_ports_of_a_stopped_lakebase_are_chosen_last(few: range, stopped: Directory, tmp_path: Path) -> None:
+    """Regression: a new lakebase took them, and the two could never run together."""
+    stopped.ports.write({"read-write": few[0], "read-only": few[1], "branch a read-write": few[2]})
+
+    assert set(Ports(tmp_path / "new").choose(NAMES)) == set(few[3:])
+
+
+@pytest.mark.parametrize("what", ["read-write", "read-only", "demo-pooler-0 postgres", "branch a read-write"])
+def test_a_taken_client_port_moves_only_on_request(stopped: Directory, what: str) -> None:
+    """Applications have it in their settings. All other ports stay."""
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        stopped.ports.write({what: (port := other.getsockname()[1])})
+
+        with pytest.raises(NotReady, match=rf"uses port {port} \({what}\).* up --move-ports"):
+            choose_ports(stopped, None, may_move=False)
+        before = stopped.ports.all()
+        said = choose_ports(stopped, None, may_move=True)
+
+    assert before[what] == port
+    assert said == [f"port {port} ({what}) is in use, and has moved to {stopped.ports.all()[what]}"]
+
+
+def test_the_port_of_the_option_displaces_an_inner_one(few: range, stopped: Directory) -> None:
+    """Logins follow the port, also those of Databases."""
+    stopped.ports.write({"read-write": few[0], "read-only": few[1], "operator metrics": few[3], "operator ui": few[4]})
+    files, [orders] = DatabaseFiles(stopped.secrets), read_databases((TOP / "examples/database.yaml").read_text())
+    files.declare(orders, "127.0.0.1", few[0])
+    before = json.loads(files.file(orders).read_text())["uri"]
+
+    choose_ports(stopped, few[2], may_move=False)
+
+    assert list(stopped.ports.all().values()) == [few[2], few[3], few[5], few[4]]
+    assert json.loads(files.file(orders).read_text())["uri"] == before.replace(f":{few[0]}/", f":{few[2]}/")

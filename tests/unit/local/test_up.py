@@ -9,16 +9,11 @@ from control_plane.clusters import demo
 from lakebase_operator.api.maintenance import MaintenanceStatus
 from lakebase_operator.api.status import ClusterStatus, Condition
 from lakebase_operator.api.stream import StandbyStatus
-from lakebase_operator.cli.local.up import (
-    OPERATOR,
-    bring_up,
-    check_daemons,
-    clean_up,
-    daemon_starts,
-    declare,
-    print_how_to_connect,
-)
-from lakebase_operator.platform.local.directory import Directory, Settings
+from lakebase_operator.cli.local.declare import declare
+from lakebase_operator.cli.local.up import bring_up, clean_up
+from lakebase_operator.cli.local.up_output import print_how_to_connect
+from lakebase_operator.platform.local.daemons import check_daemons, daemon_starts
+from lakebase_operator.platform.local.directory import OPERATOR, Directory, Settings
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.state_files import read_manifest, write_status

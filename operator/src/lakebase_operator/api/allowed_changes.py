@@ -4,16 +4,16 @@ A value that never took effect may be corrected. Local disks have no declared si
 too.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import cast
 
 from lakebase_operator.api.asynchronous_commits import UNBOUNDED, evades_max_loss
 from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST
-from lakebase_operator.api.bootstrap import RESTORE_FIXED, Bootstrap
+from lakebase_operator.api.bootstrap import RESTORE_FIXED, STANDBY_FIXED, STANDBY_STAYS, Bootstrap
 from lakebase_operator.api.branch import FIXED, BranchSpec
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.overridden_settings import check_added, overridden
-from lakebase_operator.api.stream import StreamStatus
+from lakebase_operator.api.stream import StandbyStatus, StreamStatus
 
 _STATEMENTS = "initdb.postInitSQL"
 
@@ -44,6 +44,17 @@ def check_change(
     if is_made:
         problems += _check_bootstrap(before.bootstrap, after.bootstrap, is_declared=is_declared)
     return problems
+
+
+def check_standby_change(
+    before: ClusterSpec, after: ClusterSpec, state: Callable[[], StandbyStatus | None]
+) -> list[str]:
+    """Returns why `spec.standby` cannot change in this way. state: called only if the stream is another one."""
+    old, new = before.standby, after.standby
+    if old is None or new is None:
+        return [] if old is new else [STANDBY_STAYS]
+    found = state() if (old.source, old.of) != (new.source, new.of) else None
+    return [STANDBY_FIXED] if found is not None and (found.promotion or found.seal) else []
 
 
 def check_settings(before: ClusterSpec | None, after: ClusterSpec) -> list[str]:

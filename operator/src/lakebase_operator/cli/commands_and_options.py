@@ -11,6 +11,7 @@ from click import Argument, Parameter
 from lakebase_operator.cli.deadline import WithoutProgress
 from lakebase_operator.cli.parsing import Program, Verb, option, value
 from lakebase_operator.naming import check_cluster_name
+from lakebase_operator.platform.local.known_directories import default_directory
 
 
 class _Path(click.Path):
@@ -25,7 +26,8 @@ class _Path(click.Path):
 _FILE, _DIRECTORY = _Path(dir_okay=False), _Path(file_okay=False)
 _TIMES = "'10 minutes ago', '2026-12-22 08:00+01:00', '2026-12-22 08:00 Europe/Berlin' or an LSN such as 0/3A2F118"
 _MOMENT = f"the name of a restore point, {_TIMES}"
-_DIR = option("--dir root", "D", "directory of the lakebase (.lakebase)", type=_DIRECTORY, default=".lakebase")
+_WHERE = "directory of the lakebase (the nearest .lakebase, here or above)"
+_DIR = option("--dir root", "D", _WHERE, type=_DIRECTORY, default=default_directory)
 _BRANCH = option("--branch", "NAME", "run the command on this branch instead of the lakebase")
 _NAMESPACE = option("-n --namespace", "NAMESPACE", "the lakebase's namespace (default: the kubeconfig's)")
 _JSON = option("--json as_json", "", "print JSON")
@@ -146,7 +148,13 @@ def plugin() -> Program:
         "Print the objects that the operator would create for a manifest; needs no cluster",
         ["kubernetes.render:render"],
         [
-            option("-f --file", "FILE", "manifest: a LakebaseCluster", type=_FILE, required=True),
+            option(
+                "-f --file",
+                "FILE",
+                "manifest: a LakebaseCluster, Branches, Databases, or several",
+                type=_FILE,
+                required=True,
+            ),
             option("--engine-image", "IMAGE", "the operator's engine image (default: the chart's)"),
             option(
                 "--operator-image", "IMAGE", "the operator's own image, for poolers and proxies (default: the chart's)"
@@ -167,6 +175,7 @@ def _local() -> list[click.Command]:
         option("-f --file", "FILE", "manifest: a LakebaseCluster, Branches, Databases, or several", type=_FILE),
         option("--object-storage", "URL", "where pages are stored (default: file://DIR/objects)", type=value("url")),
         option("--port", "N", "port for read-write connections; read-only connections use N+1", type=value("port")),
+        option("--move-ports", "", "if other programs have taken ports that clients use, choose free ones"),
         option(
             "--lakehouse",
             "DIR_OR_URL",
@@ -205,10 +214,22 @@ def _local() -> list[click.Command]:
             [anywhere, "local.up:bring_up"],
             up,
             epilog="Without -f, an existing lakebase keeps its last manifest, and a new one has a primary, "
-            "a replica, three safekeepers and a page server.",
+            "a replica, three safekeepers and a page server, with the newest PostgreSQL that is installed "
+            "and a user who may create databases.",
         ),
         *_everyday(on),
-        on.verb("ui", ".up:print_ui", "Print the URL of the status web page, which `up --ui` turns on", branches=False),
+        Verb(
+            "list",
+            "List your lakebases on this machine, with their ports",
+            ["local.list_lakebases:list_lakebases"],
+            [_JSON],
+        ),
+        on.verb(
+            "ui",
+            ".up_output:print_ui",
+            "Print the URL of the status web page, which `up --ui` turns on",
+            branches=False,
+        ),
         *_data(on),
         _migrate(on),
         on.verb(
@@ -224,8 +245,9 @@ def _local() -> list[click.Command]:
         Verb(
             "down",
             "Stop the lakebase and its branches; the data is kept for the next `up`",
-            [anywhere, "local.down:down"],
-            [_DIR, delete],
+            ["local.down:down"],
+            [option("--dir root", "D", _WHERE, type=_DIRECTORY), delete],
+            epilog="--delete-data takes no lakebase above the current directory, unless --dir names it.",
         ),
     ]
 

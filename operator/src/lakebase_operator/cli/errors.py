@@ -1,5 +1,6 @@
 """Reports the errors that a user can fix, without a traceback. Imported only once a command has failed."""
 
+import errno
 import os
 import sys
 
@@ -23,6 +24,13 @@ EXPECTED = (
     ProgramFailed,
     NoPassword,
 )
+_ADVICE = {
+    **dict.fromkeys((errno.EACCES, errno.EPERM), ": it belongs to another user: run the command as that user"),
+    **dict.fromkeys(
+        (errno.ENOSPC, errno.EDQUOT),
+        ": the command could not write a file, usually in the lakebase's directory. Free some space, and run it again",
+    ),
+}
 
 
 def report(program: str, failure: Exception) -> int:
@@ -36,9 +44,6 @@ def report(program: str, failure: Exception) -> int:
         # The reader (`head`, say) closed the pipe. Redirect stdout, or Python reports the error again at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     except OSError as error:
-        advice = ": it belongs to another user: run the command as that user"
         where = f"{error.filename}: " if error.filename else ""
-        print(
-            f"{program}: {where}{error.strerror}{advice if isinstance(error, PermissionError) else ''}", file=sys.stderr
-        )
+        print(f"{program}: {where}{error.strerror}{_ADVICE.get(error.errno or 0, '')}", file=sys.stderr)
     return 1

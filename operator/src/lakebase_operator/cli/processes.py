@@ -35,12 +35,14 @@ def run_background(verb: str, root: Path, *, ui: bool = False) -> None:
         asyncio.run(forward(existing(root)))
     else:
         import_aiohttp_for_members()
+        from lakebase_operator.cli.local.status_server import StatusServer
         from lakebase_operator.plan.planner import plan
         from lakebase_operator.platform.local.loop import Operator
 
         # The loaded modules stay for good, so the collector need not walk them again.
         gc.freeze()
-        asyncio.run(Operator(existing(root), plan, has_ui=ui).run())
+        operator = Operator(directory := existing(root), plan, has_ui=ui)
+        asyncio.run(StatusServer(directory, operator.situation).beside(operator.run()))
 
 
 def operate() -> int:

@@ -19,6 +19,7 @@ FAILOVER_MS_USUAL = 15_000
 
 _RESERVE_BYTES = 272 << 20
 """A safekeeper refuses WAL with less free space: its headroom and one segment."""
+_FULL_BYTES = 1 << 20
 _ROOM_BYTES_LOW = 2 << 30
 """A disk counts as filling with less room for WAL than this, or than a fifth of its declared size."""
 _STARTING_PHASES = ("", "Waiting", "Bootstrapping")
@@ -137,7 +138,13 @@ def _disks(situation: Situation) -> Iterator[Notice]:
         stops = 2 * len(full) >= len((situation.host or status).safekeepers)
         effect = "Commits wait until there is space" if stops else "Commits go on with the other copies of the WAL"
         text = f"The disk is full on {_safekeepers(full)}. {effect}, and nothing is lost."
+        text += " Small ones may still fit into the last WAL file." if stops else ""
         yield Notice(Weight.OUTAGE if stops else Weight.PROBLEM, text, advice=advice)
+        return
+    if situation.access.up and any(free < _FULL_BYTES for free in situation.measured.free_bytes.values()):
+        # Safekeepers notice only when they need another file, but PostgreSQL shares their disk.
+        text = "The disk is full. Statements that need space fail or wait, and nothing that was committed is lost."
+        yield Notice(Weight.OUTAGE, text, advice=advice)
         return
     least = min(_ROOM_BYTES_LOW, spec.safekeepers.storage.size // 5) if spec else 0
     rooms = {name: max(0, free - _RESERVE_BYTES) for name, free in situation.measured.free_bytes.items()}

@@ -167,6 +167,8 @@ def _addresses(situation: Situation) -> Iterator[Row]:
     ):
         if address and is_used:
             yield Row(label, f"postgresql://{owner}@{address}/{database}" if owner else f"postgresql://{address}")
+    if owner and access.read_write:
+        yield Row("password", f"`{access.command('dsn')}` prints the address with its password")
 
 
 def _computes(situation: Situation, *, is_healthy: bool) -> Iterator[Row]:

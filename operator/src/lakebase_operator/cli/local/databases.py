@@ -4,8 +4,10 @@ import time
 from collections.abc import Sequence
 
 from lakebase_operator.api.database import Database
+from lakebase_operator.api.roles import EntryRecord
+from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch.tenants import is_answered, refusal_of
-from lakebase_operator.plan.roles_model import label
+from lakebase_operator.plan.roles_model import Tenant, label
 from lakebase_operator.platform.local.database_files import DatabaseFiles
 from lakebase_operator.platform.local.directory import READ_WRITE, Directory
 from lakebase_operator.platform.local.engine import NotReady
@@ -33,14 +35,14 @@ def apply_databases(directory: Directory, databases: Sequence[Database], seconds
     if not databases:
         return []
     files, problems = DatabaseFiles(directory.secrets), list[str]()
-    tenants = [files.declare(it, directory.loopback, directory.endpoint(READ_WRITE)) for it in databases]
+    tenants = [_declare(directory, files, it) for it in databases]
     wake(directory.listener)
     if seconds is None:
         return []
     deadline = time.monotonic() + seconds
     for database, tenant in zip(databases, tenants, strict=True):
         while True:
-            record = next((it for it in present_status(directory).entries or () if it.entry == label(tenant)), None)
+            record = _record(present_status(directory), tenant)
             if record is not None and is_answered(tenant, record):
                 break
             if time.monotonic() > deadline:
@@ -53,3 +55,17 @@ def apply_databases(directory: Directory, databases: Sequence[Database], seconds
         else:
             print(f"  {label(tenant)}: its login is in {files.file(database)}")
     return problems
+
+
+def _declare(directory: Directory, files: DatabaseFiles, database: Database) -> Tenant:
+    """Has a Database applied, also again, unless that would end a sleep for one that is in force."""
+    status, known = present_status(directory), files.declared(database)
+    if known is not None and status.is_asleep:
+        record = _record(status, known)
+        if record is not None and is_answered(known, record) and not record.problem:
+            return known
+    return files.declare(database, directory.loopback, directory.endpoint(READ_WRITE))
+
+
+def _record(status: ClusterStatus, tenant: Tenant) -> EntryRecord | None:
+    return next((it for it in status.entries or () if it.entry == label(tenant)), None)

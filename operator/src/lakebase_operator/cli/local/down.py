@@ -1,14 +1,25 @@
 """`down`: stops a lakebase on this machine, or deletes it."""
 
+from pathlib import Path
+
+from lakebase_operator.cli.local.directories import holding_lakebase
 from lakebase_operator.platform.local.branch_homes import all_branches, is_deleted
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.down import bring_down
+from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.platform.local.known_directories import DEFAULT, default_directory
 from lakebase_operator.platform.local.running import is_stopped
 
 
-def down(directory: Directory, *, delete_data: bool) -> None:
-    """Raises: NotReady."""
-    directory.settings()
+def down(root: Path | None, *, delete_data: bool) -> None:
+    """root: None without `--dir`. Raises: NotReady."""
+    found = root or default_directory()
+    if delete_data and root is None and found != DEFAULT:
+        raise NotReady(
+            f"the lakebase in {found} is not in the current directory, so nothing was deleted. To delete it, name it: "
+            f"`{Directory(found).command('down --delete-data')}`"
+        )
+    directory = holding_lakebase(found)
     if not delete_data:
         ran = "nothing was running" if is_stopped(directory) else "everything has stopped"
         bring_down(directory, delete=False)

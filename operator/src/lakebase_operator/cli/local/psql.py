@@ -14,6 +14,11 @@ from lakebase_operator.platform.local.running import is_stopped
 from lakebase_operator.user_messages import CommandFailed
 
 _POLL_SECONDS = 0.03
+_FOR_OTHER_SERVERS = frozenset(
+    {"PGHOSTADDR", "PGSERVICE", "PGTARGETSESSIONATTRS", "PGREQUIREPEER", "PGREQUIREAUTH", "PGCHANNELBINDING"}
+    | {"PGSSLMODE", "PGREQUIRESSL", "PGSSLNEGOTIATION", "PGSSLROOTCERT", "PGSSLCERTMODE", "PGGSSENCMODE"}
+)
+"""Variables that lead psql to another server whatever its options say, or make demands that only another server meets."""
 
 
 def psql(
@@ -34,8 +39,7 @@ def psql(
     bin_dir, program = engine.postgres_bin_dir, engine.psql
     if program is None:
         raise NotReady(f"the program psql is neither in {bin_dir} nor on PATH: install PostgreSQL's client")
-    # Drop PGHOSTADDR and PGSERVICE: they would lead psql to another server, whatever the options say.
-    environment = {name: value for name, value in os.environ.items() if name not in ("PGHOSTADDR", "PGSERVICE")}
+    environment = {name: value for name, value in os.environ.items() if name not in _FOR_OTHER_SERVERS}
     if user is not None:
         # Of two users, psql takes the last.
         passed_on = ("--username", user, *passed_on)

@@ -1,100 +1,83 @@
-"""`status` on this machine: observes the lakebase and prints its state."""
+"""`status` on this machine. Asks the running operator for the text, because loading its models would take ten times as long.
 
-import asyncio
-from dataclasses import replace
+Without an answer, and for `--watch` and `--verbose`, the command observes the lakebase itself (`status_observed.py`).
+`status_server.py` is the operator's side.
+"""
 
-from rich.console import Console, Group, RenderableType
-from rich.text import Text
+import json
+import socket
+import sys
+from dataclasses import asdict, dataclass
 
-from lakebase_operator.cli.local.aiohttp_import import import_aiohttp_for_members
-from lakebase_operator.cli.local.up import ui_address
-from lakebase_operator.cli.views.status import json_of, picture, show
-from lakebase_operator.cli.views.summary import summary_text
-from lakebase_operator.plan.model import Observed
-from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.family import Family
-from lakebase_operator.platform.local.running import is_stopped
-from lakebase_operator.platform.local.state_files import present_status, read_status
-from lakebase_operator.platform.local.stopped import stopped
 from lakebase_operator.platform.local.supervisor import running_supervisor
-from lakebase_operator.resources.roles import ROLES
-from lakebase_operator.resources.site import Port, Role
-from lakebase_operator.summary.overview import Row, summarize
-from lakebase_operator.summary.situation import Measured
-from lakebase_operator.view_model import from_observed
+from lakebase_operator.proxy.sockets import pinned
 
-_ROW_CHARACTERS = 1000
-_PASSING = (StatusUnreadable, ValueError, OSError)
+VERB = "\0"
+"""Stands for the verb in `Question.command`. No path has this character."""
+ANSWER_SECONDS = 6.0
+"""Members have 3 s for their figures, and 1.5 s for their reports."""
+# The operator greets at once, so that a frozen one costs only this.
+_GREETING_SECONDS = 1.0
+_ANSWER_BYTES_MAX = 16 << 20
+
+
+@dataclass(frozen=True)
+class Question:
+    """One line of JSON to the operator. The commands are as this user would type them in this directory."""
+
+    branch: str
+    as_json: bool
+    width: int | None
+    command: str
+    up: str
+
+
+@dataclass(frozen=True)
+class Answer:
+    """What to print, and the exit status. styles: the start, the end and the name of each style in the text."""
+
+    text: str
+    styles: list[tuple[int, int, str]]
+    exit_status: int
 
 
 def status(directory: Directory, *, as_json: bool, watch: bool, verbose: bool) -> int:
-    """Prints the state, once or until Ctrl-C. Returns the exit status: 1 if nothing runs."""
-    has_ended = is_stopped(directory)
-    if as_json:
-        found = present_status(directory)
-        print(json_of(stopped(directory, found) if has_ended else found))
+    """Prints the state, once or until Ctrl-C. Returns 1 if nothing runs, and without `as_json` also in an outage."""
+    console = None
+    if sys.stdout.isatty() and not as_json:
+        from rich.console import Console
+
+        console = Console(highlight=False)
+    width = None if console is None else console.width
+    question = Question(directory.branch, as_json, width, directory.command(VERB), directory.up.strip("`"))
+    answer = None if watch or verbose else _ask(directory, question)
+    if answer is None:
+        from lakebase_operator.cli.local.status_observed import print_status
+
+        return print_status(directory, as_json=as_json, watch=watch, verbose=verbose)
+    if console is None:
+        print(answer.text)
     else:
-        with asyncio.Runner() as runner:
-            _observe(directory, runner, watch=watch, verbose=verbose)
-    return int(has_ended)
+        from rich.text import Span, Text
+
+        # The terminal wraps long lines itself: a command that has a line break cannot be pasted.
+        console.print(Text(answer.text, spans=[Span(*it) for it in answer.styles]), soft_wrap=True)
+    return answer.exit_status
 
 
-def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbose: bool) -> None:
-    # Imported late: the members' clients take longer to load than `--json` takes to run.
-    import_aiohttp_for_members()
-    from lakebase_operator.platform.local.local_platform import LocalPlatform
-    from lakebase_operator.platform.local.situation import measure_members, situation
-    from lakebase_operator.platform.measurements import Measurements
-
-    family = Family(directory)
-    platform = LocalPlatform(directory, family)
-    console, measurements = Console(highlight=False), Measurements()
-    if not console.is_terminal:
-        # Scripts parse the output by line, so rows must not wrap.
-        console.width = _ROW_CHARACTERS
-
-    def figures(*, wait: bool) -> Measured:
-        if (stored := read_status(directory)) is None:
-            return Measured()
-        host = family.host(directory.branch).status if directory.branch else None
-        return measurements.latest(
-            "", stored.status, lambda: measure_members(directory, stored.status, host), wait=wait
-        )
-
-    def render(*, is_first: bool) -> RenderableType:
-        family.refresh()
-        has_ended = is_stopped(directory)
-        # Before the observation, whose own session would count as a connection.
-        measured = Measured() if has_ended else figures(wait=is_first)
-        manifest = family.manifest(directory.branch)
-        observed = runner.run(platform.observe(manifest))
-        if observed.stored is not None and has_ended:
-            # Omit conditions and members: the summary says that nothing runs.
-            status = stopped(directory, observed.stored.status).model_copy(update={"conditions": ()})
-            observed = replace(observed, stored=replace(observed.stored, status=status), members={})
-        is_unattended = running_supervisor(directory.supervisor) is None
-        found = situation(directory, observed, manifest.spec, measured)
-        summary = summarize(replace(found, is_unattended=is_unattended))
-        if not is_unattended and (address := ui_address(directory)):
-            summary = replace(summary, rows=(*summary.rows, Row("web page", address)))
-        text = summary_text(summary, console.width if console.is_terminal else None)
-        return Group(text, Text(), picture(from_observed(observed), _ports(observed))) if verbose else text
-
+def _ask(directory: Directory, question: Question) -> Answer | None:
+    """Returns None if the operator is down, hangs, is of another release, or has met an error that the caller will meet too."""
+    if running_supervisor(directory.supervisor) is None:
+        return None
     try:
-        # The members' answers arrive during the pauses, too.
-        show(console, render, _PASSING, lambda seconds: runner.run(asyncio.sleep(seconds)), watch=watch)
-    finally:
-        runner.run(platform.close())
-
-
-def _ports(observed: Observed) -> dict[str, int]:
-    """Returns the main service port of each member."""
-    return {
-        name: observed.site.place(name, member.role).ports[_main_port(member.role)]
-        for name, member in observed.members.items()
-    }
-
-
-def _main_port(role: Role) -> Port:
-    return next(port for port in ROLES[role].ports if port is not Port.ADMIN)
+        with pinned(directory.supervisor.status_socket) as path, socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(_GREETING_SECONDS)
+            connection.connect(path)
+            connection.sendall(f"{json.dumps(asdict(question))}\n".encode())
+            with connection.makefile("rb") as lines:
+                lines.readline(1)
+                connection.settimeout(ANSWER_SECONDS)
+                return Answer(**json.loads(lines.readline(_ANSWER_BYTES_MAX)))
+    except (OSError, ValueError, TypeError):
+        return None

@@ -20,9 +20,9 @@ from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.local.branches import LocalBranches, apply_branches
+from lakebase_operator.cli.local.declare import declare
 from lakebase_operator.cli.local.directories import existing
 from lakebase_operator.cli.local.faults import running
-from lakebase_operator.cli.local.up import declare
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.target import ComputeDisk, PageServerShell, Target, living, no_standby

@@ -14,23 +14,21 @@ from pathlib import Path
 from shlex import quote
 
 from lakebase_operator.naming import page_server
-from lakebase_operator.platform.local import invocation, procfs
+from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.branch_homes import all_branches
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import (
-    READ_ONLY,
-    READ_WRITE,
     Directory,
     Settings,
+    is_client_port,
     is_copy,
-    is_free,
     original_of,
 )
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import clear, remove
-from lakebase_operator.platform.local.members import MARK, MemberFiles
+from lakebase_operator.platform.local.members import MemberFiles
 from lakebase_operator.platform.local.own_files import ENDPOINT_FILES, remove_matching
-from lakebase_operator.platform.local.passwords import Passwords
+from lakebase_operator.platform.local.port_changes import replace_ports, taken_ports, wanted_ports
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
@@ -54,15 +52,6 @@ def settle(directory: Directory, *, port: int | None, original_is_gone: bool) ->
     if os.fspath(directory.root) != settings.root or is_copy(directory, settings):
         _settle(directory, settings, port=port, original_is_gone=original_is_gone)
     _detach_objects(directory)
-
-
-def holder_of(ports: set[int]) -> Path | None:
-    """Returns the directory of a lakebase that runs on this machine and has some of these ports, None where there is none."""
-    everyone = [process for children in procfs.children().values() for process in children]
-    marks = {procfs.environment(process.pid).get(MARK, "") for process in everyone}
-    # The format is that of `MemberFiles.mark`.
-    roots = {Path(mark.split(":", 2)[2]).parent for mark in marks if mark.count(":") >= 2}
-    return next((root for root in sorted(roots) if ports & set(Directory(root).ports.all().values())), None)
 
 
 def recovery_advice(directory: Directory, end_of_log: str) -> str:
@@ -100,10 +89,9 @@ def _settle(directory: Directory, settings: Settings, *, port: int | None, origi
         first = each.volume(page_server(each.branch or settings.name, 0))
         for volume in first.parent.glob(f"{first.name[:-1]}*"):
             remove(volume)
-    are_free = all(is_free(number, settings.loopback) for number in directory.ports.all().values())
-    has_other_ports = original is not None or not are_free
+    has_other_ports = original is not None or any(map(is_client_port, taken_ports(directory)))
     if has_other_ports:
-        _renew_ports(directory, port)
+        replace_ports(directory, directory.ports.all(), wanted_ports(port))
     directory.create(settings)
     origin = f"is a copy of {before}" if here != before else "was restored from a backup"
     what = f"{origin}, and a lakebase of its own now" if is_other else f"was moved here from {before}"
@@ -187,15 +175,6 @@ def _link(source: str, target: str) -> None:
         os.link(source, target)
     except OSError:
         shutil.copy2(source, target)
-
-
-def _renew_ports(directory: Directory, port: int | None) -> None:
-    directory.ports.renew({} if port is None else {READ_WRITE: port, READ_ONLY: port + 1})
-    for each in (directory, *all_branches(directory)):
-        passwords = Passwords(each.secrets)
-        login = passwords.application()
-        if login is not None:
-            passwords.keep(replace(login, port=each.endpoint(READ_WRITE)))
 
 
 def _refusal(directory: Directory, url: str, original: Path | None) -> str:

@@ -41,9 +41,20 @@ class DatabaseFiles:
         if not file.exists() and len(self._files()) >= DATABASES_MAX:
             raise FileDamaged(f"a lakebase takes at most {DATABASES_MAX} Databases: remove a file of {self._directory}")
         password = _read(file)[1] if file.exists() else draw_password()
-        login = Login(host, port, database.name, password, database.name)
-        write_durably(file, json.dumps({**asdict(login), "uri": login.uri}), mode=0o600)
+        _write(file, Login(host, port, database.name, password, database.name))
         return _read(file)[0]
+
+    def declared(self, database: Database) -> Tenant | None:
+        """Returns a Database's entry if it was declared like this before. Raises: FileDamaged, NoPassword, OSError."""
+        file = self.file(database)
+        tenant = _read(file)[0] if file.exists() else None
+        return tenant if tenant is not None and tenant.name == database.name else None
+
+    def move(self, host: str, port: int) -> None:
+        """Writes a new address into all files. Raises: FileDamaged, NoPassword, OSError."""
+        for file in self._files():
+            tenant, password = _read(file)
+            _write(file, Login(host, port, tenant.name, password, tenant.name))
 
     def tenants(self) -> tuple[Tenant, ...] | None:
         """Returns `Observed.tenants`: None while a file cannot be read, since its Database must not pass for deleted."""
@@ -61,6 +72,10 @@ class DatabaseFiles:
         return (
             sorted(it for it in self._directory.iterdir() if it.suffix == ".json") if self._directory.exists() else []
         )
+
+
+def _write(file: Path, login: Login) -> None:
+    write_durably(file, json.dumps({**asdict(login), "uri": login.uri}), mode=0o600)
 
 
 def _read(file: Path) -> tuple[Tenant, str]:

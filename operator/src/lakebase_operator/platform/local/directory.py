@@ -4,7 +4,7 @@ settings.json         programs, object storage, and which directory this is
 .gitignore            keeps all of this out of git
 mark                  distinguishes the directory from copies (`directory_fingerprint.py`)
 places.json           members that live elsewhere than on loopback, if there are any
-ports.json            every port, chosen once
+ports.json            every port; `port_changes.py` replaces some
 manifest.json         the manifest with its generation
 store/                the stored status, and the user's request
 supervisor/           the wanted processes, and their states
@@ -23,9 +23,10 @@ import os
 import random
 import re
 import socket
+import time
 import weakref
-from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Generator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -33,7 +34,7 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from lakebase_operator.listening import bound_socket
-from lakebase_operator.naming import MEMBER_ENDS, compute
+from lakebase_operator.naming import MEMBER_ENDS, compute, pooler
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.directory_fingerprint import is_same, make_mark, mark_of
 from lakebase_operator.platform.local.engine import Engine, NotReady
@@ -47,6 +48,7 @@ from lakebase_operator.platform.local.files import (
     write_durably,
 )
 from lakebase_operator.platform.local.git_ignore import keep_out_of_git
+from lakebase_operator.platform.local.known_directories import remembered
 from lakebase_operator.platform.local.members import MemberFiles
 from lakebase_operator.platform.local.status_file import Store
 from lakebase_operator.resources.site import Port, Role
@@ -57,6 +59,8 @@ if TYPE_CHECKING:
 # Below the kernel's ephemeral range, so that no outgoing connection takes the port of a member that is down.
 _PORTS = "15000-31999"
 _PORT_TRIES = 1_000
+# The ports of a new branch are chosen one by one, and all within this time.
+_RESERVED_SECONDS = 1.0
 LOOPBACK = "127.0.0.1"
 LOOPBACK_IPV6 = "::1"
 # The supervisor's names for the background processes.
@@ -80,6 +84,7 @@ _PREPARED = {"places.json", "ports.json"}
 _VOLUME_NAME_CHARACTERS_MAX = 12
 _HASH_CHARACTERS = 7
 _BRANCH_PORT = "branch "
+_POOLER_END = pooler("a", 0).removeprefix("a")
 
 
 @dataclass(frozen=True)
@@ -321,6 +326,19 @@ def owner_of_port(what: str) -> str:
     return owner_of(what.partition(" ")[0])
 
 
+def is_client_port(what: str) -> bool:
+    """Whether applications connect to the port of this purpose: an endpoint of the lakebase or a branch, or a pooler's."""
+    member, _, kind = what.rpartition(" ")
+    return kind in (READ_WRITE, READ_ONLY) or (kind == Port.POSTGRES and member.endswith(_POOLER_END))
+
+
+def ports_in(root: Path) -> dict[str, int]:
+    """Returns the ports of another lakebase; none if its file is unreadable, which its own commands report."""
+    with suppress(OSError, ValueError):
+        return Ports(root / "ports.json").all()
+    return {}
+
+
 def _shortened(name: str) -> str:
     """Returns the beginning of a name and a hash of it. No name of a lakebase or a branch has the `~` between them."""
     digest = base64.b32encode(hashlib.sha256(name.encode()).digest()).decode().lower()[:_HASH_CHARACTERS]
@@ -328,7 +346,7 @@ def _shortened(name: str) -> str:
 
 
 class Ports:
-    """The ports of one lakebase: chosen once, kept in a file.
+    """The ports of one lakebase, kept in a file.
 
     This object holds a claim on each port that it chose, so that a lakebase starting at the same time picks other ports. Until a
     member listens, nothing else shows that its port is taken.
@@ -339,6 +357,8 @@ class Ports:
         self._path = path
         self._loopback = loopback
         self._claims: dict[int, socket.socket] = {}
+        # Until when `_reserved` need not read again, and what it has found.
+        self._others: tuple[float, set[int]] | None = None
         weakref.finalize(self, _release, self._claims)
 
     def all(self) -> dict[str, int]:
@@ -361,17 +381,21 @@ class Ports:
         chosen = self.choose([f"{name} {port.value}" for port in wanted])
         return dict(zip(wanted, chosen, strict=True))
 
-    def renew(self, preferred: dict[str, int]) -> None:
-        """Replaces all ports, because the current ones belong to the lakebase that this one was copied from.
+    def renewed(self, which: Collection[str], preferred: Mapping[str, int]) -> dict[str, int]:
+        """Returns all ports, with other ones for these purposes; `write` puts them in force.
 
         Raises: as `choose`.
         """
-        known = self.all()
-        taken, fresh = set(known.values()), dict[str, int]()
-        for what in known:
-            fresh[what] = self._take_preferred(preferred.get(what)) or self._free(taken)
-            taken.add(fresh[what])
-        write_durably(self._path, json.dumps(fresh, indent=1))
+        ports = self.all()
+        taken = {*ports.values(), *preferred.values()}
+        for what in which:
+            ports[what] = self._take_preferred(preferred.get(what)) or self._free(taken)
+            taken.add(ports[what])
+        return ports
+
+    def write(self, ports: Mapping[str, int]) -> None:
+        """Replaces all ports; durable on return."""
+        write_durably(self._path, json.dumps(ports, indent=1))
 
     def choose(self, what: list[str], preferred: dict[str, int] | None = None) -> list[int]:
         """Returns a port for each purpose, choosing free ports for new purposes.
@@ -419,7 +443,7 @@ class Ports:
         with locked(self._path.parent):
             known = self.all()
             yield known
-            write_durably(self._path, json.dumps(known, indent=1))
+            self.write(known)
 
     def _take_preferred(self, port: int | None) -> int | None:
         if port is not None and not self._take(port):
@@ -429,15 +453,21 @@ class Ports:
         return port
 
     def _free(self, taken: set[int]) -> int:
-        source = random.SystemRandom()
-        ports = port_range()
-        for _ in range(_PORT_TRIES):
-            port = source.choice(ports)
+        ports, reserved = port_range(), self._reserved()
+        tries = random.SystemRandom().sample(ports, min(len(ports), _PORT_TRIES))
+        for port in sorted(tries, key=reserved.__contains__):
             if port not in taken and self._take(port):
                 return port
         raise NotReady(
             f"no port from {ports.start} to {ports.stop - 1} is free on {self._loopback()}: set LAKEBASE_PORTS=first-last"
         )
+
+    def _reserved(self) -> set[int]:
+        """Returns the client ports of the user's lakebases, which may be stopped now. They are chosen last."""
+        if self._others is None or time.monotonic() >= self._others[0]:
+            found = {port for root in remembered() for what, port in ports_in(root).items() if is_client_port(what)}
+            self._others = time.monotonic() + _RESERVED_SECONDS, found
+        return self._others[1]
 
     def _take(self, port: int) -> bool:
         """Claims a port if no process listens on it and no other lakebase has claimed it."""

@@ -15,6 +15,7 @@ from lakebase_operator.platform.local.background import spawn_supervisor
 from lakebase_operator.platform.local.directory import Directory, is_copy
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.interrupts import held
+from lakebase_operator.platform.local.known_directories import forget
 from lakebase_operator.platform.local.own_files import may_have_users_files, remove_own_files
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import read_status
@@ -48,6 +49,8 @@ def bring_down(directory: Directory, *, delete: bool) -> None:
     )
     for process in left_behind(files):
         procfs.send(process, signal.SIGKILL)
+    # Tools that copy a directory warn about sockets.
+    files.status_socket.unlink(missing_ok=True)
     if not delete:
         # The unreadable file has kept backup tools from taking a running compute's cache for a database. Now it would only fail
         # a copy of the whole directory, and no compute starts from such a cache again.
@@ -58,6 +61,7 @@ def bring_down(directory: Directory, *, delete: bool) -> None:
         # Defer Ctrl-C: `down` would not recognize a half-deleted directory as a lakebase.
         with held():
             remove_own_files(directory)
+            forget(directory.root)
 
 
 def _remove_objects(directory: Directory) -> None:

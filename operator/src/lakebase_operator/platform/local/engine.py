@@ -97,7 +97,7 @@ def find_engine(major: int | None = None) -> Engine:
 
 
 def find_postgres(major: int | None) -> str:
-    """Returns the directory of the first usable PostgreSQL of this major, or of any.
+    """Returns the directory of the first usable PostgreSQL of this major, or else of the newest.
 
     LAKEBASE_TEST_PG names it, unless that one is of another major; then LAKEBASE_PG17 or LAKEBASE_PG18 does.
 
@@ -115,8 +115,7 @@ def find_postgres(major: int | None) -> str:
         else f"correct or unset {variable}, which names that directory"
     )
     if named is None and major is None:
-        # The oldest major first: a script that ran `up` without a manifest keeps the major that it got.
-        for each in _OLDEST_MINORS:
+        for each in sorted(_OLDEST_MINORS, reverse=True):
             with suppress(NotReady):
                 return find_postgres(each)
     faults: list[NotReady] = []

@@ -20,8 +20,9 @@ metadata: {name: demo}
 spec:
   compute: {replicas: 1, cache: {size: 1Gi}}
   safekeepers: {count: 3}
+  roles: [{name: app, login: true, createdb: true}]
 """
-"""The smallest lakebase that survives the loss of its primary."""
+"""The smallest lakebase that survives the loss of its primary. Test runners such as Django's create a database of their own."""
 
 # Stands in for a missing `objectStorage` until the settings are known, which depend on the manifest's name.
 _LEFT_OUT = "file:///left-out"
@@ -69,7 +70,7 @@ class Wish:
 
 def read_wish(directory: Directory, file: Path | None) -> Wish:
     """Reads the file. Without a file an existing lakebase stays as it was declared, and a new one gets the default, with the
-    major of the first PostgreSQL that is found.
+    newest major of PostgreSQL that is found.
 
     Raises: NotReady, FileDamaged.
     """

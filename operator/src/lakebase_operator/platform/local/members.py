@@ -125,6 +125,8 @@ class MemberFiles:
         self.lock = root / "supervisor.lock"
         # The named pipe that the supervisor wakes when a state has changed.
         self.listener = root / "operator.wake"
+        # The socket at which the operator answers `status`.
+        self.status_socket = root / "status.socket"
 
     def create(self) -> None:
         """Makes the directories."""

@@ -1,5 +1,9 @@
 """The `Situation` of a lakebase or a branch on this machine, for `status` and the web page."""
 
+import shutil
+from contextlib import suppress
+from dataclasses import replace
+
 from lakebase_operator import naming
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.cluster import ClusterSpec
@@ -41,4 +45,11 @@ def measure_members(directory: Directory, status: ClusterStatus, host: ClusterSt
             raise CommandFailed(f"{member} has no port yet")
         return read_port(directory.where(member).host, port, path)
 
-    return measure(status, host, read)
+    measured, free_bytes = measure(status, host, read), dict[str, int]()
+    # A safekeeper's gauge cannot tell a full disk from one that it has not looked at.
+    for grant in (host or status).safekeepers:
+        # The volume may not be made yet, and some file systems report no size at all.
+        with suppress(FileNotFoundError):
+            if (usage := shutil.disk_usage(directory.host.volume(grant.name))).total:
+                free_bytes[grant.name] = usage.free
+    return replace(measured, free_bytes=free_bytes)
