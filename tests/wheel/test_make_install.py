@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from lakebase_testing.documents import TOP, commands
-from lakebase_testing.environment import give_to_postgres, scratch
+from lakebase_testing.environment import give_to_postgres, is_root, scratch
 from lakebase_testing.installed import Installation
 
 SCRIPT = TOP / "scripts" / "install"
@@ -37,9 +37,15 @@ def test_the_readme_works_without_the_clone(wheel: Path, home: Path) -> None:
 
     def typed(script: str) -> str:
         script = script.replace("/usr/local", str(prefix)).replace("/var/tmp/shop", str(project))
-        return Installation(home).output(script, {"PATH": f"{prefix}/bin:/usr/bin:/bin"})
+        return Installation(home).output(
+            script, {"PATH": f"{prefix}/bin:/usr/bin:/bin", "XDG_STATE_HOME": f"{home}/state"}
+        )
 
-    subprocess.run([SCRIPT, prefix, wheel], check=True, umask=0o077)
+    # Only root installs for other users. Regression: its Python was in its home, and no other user could run `lakebase up`.
+    (private := home / "pyenv").mkdir(mode=0o700)
+    own = {"LAKEBASE_PYTHON": shutil.copy(Path(sys.executable).resolve(), private / "python3")} if is_root() else {}
+    variables = os.environ | {name: str(it) for name, it in own.items()}
+    subprocess.run([SCRIPT, prefix, wheel], check=True, umask=0o077, env=variables)
     # The README's line of pip, with uv's cache.
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", project / ".venv"], check=True)
     uv = ["uv", "pip", "install", "--quiet", "--link-mode", "copy", "--python", python]
@@ -48,8 +54,9 @@ def test_the_readme_works_without_the_clone(wheel: Path, home: Path) -> None:
 
     seen = typed("".join(commands("README.md", "Install")))
 
-    assert " PostgreSQL 17." in seen.partition("(1 row)")[0].rpartition(" version ")[2]
+    assert " PostgreSQL 18." in seen.partition("(1 row)")[0].rpartition(" version ")[2]
     assert " 1 passed in " in seen
+    assert (installed / "share" / "docs" / "guides" / "local.md").is_file()
     assert not (project / ".lakebase").exists()
 
     # Both environments find the copies. Where the system has its own PostgreSQL, `up` has rightly preferred that.

@@ -83,6 +83,20 @@ def test_advice_for_a_missing_engine_needs_no_checkout(user: Installation, varia
     assert "install the wheel `lakebase`" in refusal(user, "lakebase up", {variable: "/nowhere"})
 
 
+@pytest.mark.parametrize("words", ["up", "--help", "status"])
+def test_a_python_that_cannot_be_run_is_named(user: Installation, place: Path, words: str) -> None:
+    """Regression: the error blamed the wheel, `--help` showed the engine's commands, and `status` asked for a safekeeper."""
+    shutil.copy(user.venv / "bin" / "lakebase", place)
+    (place / "closed").mkdir(mode=0o000)
+    (place / "python").symlink_to(place / "closed" / "python3.11")
+    (place / "lakebase-operator").write_text(f"#!{place}/python\n")
+    (place / "lakebase-operator").chmod(0o755)
+    try:
+        assert f"needs the Python {place}/closed/python3.11, which" in refusal(user, f"{place}/lakebase {words}")
+    finally:
+        (place / "closed").rmdir()
+
+
 def test_engine_without_operator_says_what_to_install(user: Installation, place: Path) -> None:
     """The engine's image has this program alone."""
     shutil.copy(user.venv / "bin" / "lakebase", place)

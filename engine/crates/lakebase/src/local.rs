@@ -4,8 +4,9 @@
 //! commands never wait for an interpreter. Knows nothing about the control plane's commands.
 
 use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
@@ -13,6 +14,9 @@ use clap::Subcommand;
 pub(crate) const ENGINE: &str = "engine";
 
 const OPERATOR: &str = "lakebase-operator";
+
+/// Links may form a loop. The kernel gives up after as many.
+const LINKS_MAX: usize = 40;
 
 /// A command name that both programs have, and what marks a line without [`ENGINE`] as the engine's.
 struct Shared {
@@ -37,14 +41,20 @@ const SHARED: &[Shared] = &[
 
 /// The control plane cannot be started, as in the engine's image, which has no Python.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "a command that is not in `lakebase engine` needs {}, which cannot be run: {source}: install the wheel `lakebase`, \
-     which has both programs",
-    program.display()
-)]
-pub(crate) struct NoOperator {
-    program: PathBuf,
-    source: std::io::Error,
+pub(crate) enum NoOperator {
+    #[error(
+        "a command that is not in `lakebase engine` needs {}, which cannot be run: {source}: install the wheel `lakebase`, \
+         which has both programs",
+        program.display()
+    )]
+    Missing { program: PathBuf, source: std::io::Error },
+    #[error(
+        "{} needs the Python {}, which this user cannot run: {source}: install Lakebase again, with a Python that all \
+         users can run, such as /usr/bin/python3",
+        program.display(),
+        interpreter.display()
+    )]
+    Interpreter { program: PathBuf, interpreter: PathBuf, source: std::io::Error },
 }
 
 /// Turns `help COMMAND` into `COMMAND --help`, which both programs understand. `words` are without the program.
@@ -75,7 +85,21 @@ pub(crate) fn run(words: &[OsString]) -> NoOperator {
     // With LAKEBASE_COMMAND, usage lines and advice name the command that the user typed.
     let source =
         std::process::Command::new(&program).arg("local").args(words).env("LAKEBASE_COMMAND", "lakebase").exec();
-    NoOperator { program, source }
+    match broken_interpreter(&program) {
+        Some(interpreter) => NoOperator::Interpreter { program, interpreter, source },
+        None => NoOperator::Missing { program, source },
+    }
+}
+
+/// Returns the interpreter of a script that is executable itself, with its links followed as far as this user can.
+fn broken_interpreter(script: &Path) -> Option<PathBuf> {
+    // The kernel reports a missing or closed interpreter as if the script were.
+    if !script.is_absolute() || std::fs::metadata(script).ok()?.mode() & 0o111 == 0 {
+        return None;
+    }
+    let text = std::fs::read_to_string(script).ok()?;
+    let first = PathBuf::from(text.strip_prefix("#!")?.split_whitespace().next()?);
+    std::iter::successors(Some(first), |link| Some(link.parent()?.join(link.read_link().ok()?))).take(LINKS_MAX).last()
 }
 
 #[cfg(test)]

@@ -199,6 +199,10 @@ fn parse(words: Vec<OsString>) -> Command {
     let words = local::with_help_option(words);
     // Without the control plane, the engine's help or its complaint is the best answer.
     let no_operator = (!local::is_for_engine(&words)).then(|| local::run(&words));
+    if let Some(broken @ local::NoOperator::Interpreter { .. }) = &no_operator {
+        eprintln!("lakebase: {broken}");
+        std::process::exit(1)
+    }
     let words = words.strip_prefix(&[local::ENGINE.into()]).unwrap_or(&words);
     match (Arguments::try_parse_from([&["lakebase".into()], words].concat()), no_operator) {
         (Ok(arguments), _) => arguments.command,
