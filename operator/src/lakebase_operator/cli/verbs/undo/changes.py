@@ -42,17 +42,43 @@ _JOBS = """
 SELECT objid FROM pg_depend JOIN pg_extension e ON e.oid = refobjid AND refclassid = e.tableoid
 WHERE extname = 'pg_cron' AND classid = 'pg_class'::regclass AND objid = to_regclass('cron.job')
 """
-# The functions are those of the extension pg_visibility, which need not be installed in the database.
+# The functions are those of the extensions pg_visibility and pg_prewarm, which need not be installed in the database.
 _VISIBILITY = """
 CREATE FUNCTION pg_catalog.lakebase_visibility(regclass, OUT block bigint, OUT is_visible bool, OUT is_frozen bool)
   RETURNS SETOF record LANGUAGE c STRICT AS '$libdir/pg_visibility', 'pg_visibility_map_rel';
 CREATE FUNCTION pg_catalog.lakebase_marked(regclass, OUT visible bigint, OUT frozen bigint)
   RETURNS record LANGUAGE c STRICT AS '$libdir/pg_visibility', 'pg_visibility_map_summary';
-GRANT EXECUTE ON FUNCTION pg_catalog.lakebase_visibility, pg_catalog.lakebase_marked TO PUBLIC
+GRANT EXECUTE ON FUNCTION pg_catalog.lakebase_visibility, pg_catalog.lakebase_marked TO PUBLIC;
+DO $$ BEGIN
+  CREATE FUNCTION pg_catalog.lakebase_prewarm(regclass, mode text, fork text, first int8, last int8)
+    RETURNS int8 LANGUAGE c AS '$libdir/pg_prewarm', 'pg_prewarm';
+  GRANT EXECUTE ON FUNCTION pg_catalog.lakebase_prewarm TO PUBLIC;
+EXCEPTION WHEN undefined_file THEN NULL; END $$
+"""
+_WARM_BLOCKS_MAX, _WARM_BATCH_BLOCKS = 1 << 16, 1024
+"""More than 512 MiB might not stay in a branch's cache, and a compute queues only 3,072 announced blocks."""
+# Fetches many blocks at a time, where a scan of scattered ones would wait for each. Unlike a scan, it prunes no versions.
+_WARM = f"""
+DO $$ DECLARE batch record; mode text; BEGIN
+  IF to_regproc('pg_catalog.lakebase_prewarm') IS NULL THEN RETURN; END IF;
+  FOR batch IN
+    SELECT array_agg(relation ORDER BY n) AS relations, array_agg(block ORDER BY n) AS numbers FROM (
+      SELECT relation, block, row_number() OVER () AS n
+      FROM (SELECT *, pg_relation_size(relation) / {_BLOCK_BYTES} AS size FROM pg_temp.blocks WHERE numbers <> '{{}}' OFFSET 0),
+        LATERAL (SELECT block FROM unnest(numbers) AS block WHERE block < size ORDER BY 1)
+      LIMIT {_WARM_BLOCKS_MAX}
+    ) GROUP BY n / {_WARM_BATCH_BLOCKS} ORDER BY min(n)
+  LOOP
+    FOREACH mode IN ARRAY '{{prefetch,read}}'::text[] LOOP
+      PERFORM lakebase_prewarm(relation, mode, 'main', block, block)
+      FROM unnest(batch.relations, batch.numbers) AS listed (relation, block);
+    END LOOP;
+  END LOOP;
+END $$
 """
 # `suspects` has the rows that the transaction may have removed (`is_old`), and those whose ID would also fit a row that it wrote.
 _PREPARE = """
-SET enable_seqscan = off; SET work_mem = '32MB';
+SET enable_seqscan = off; SET work_mem = '32MB'; SET temp_buffers = '32MB';
 CREATE TEMP TABLE suspects (relation oid, place tid, writer xid, is_old bool, is_young bool);
 CREATE TEMP TABLE changed (relation oid, place tid, writer xid, newest tid);
 CREATE TEMP TABLE blocks (relation oid, numbers int8[]);
@@ -310,8 +336,8 @@ def _find_places(before: Session, after: Session, xid: int, fill_blocks: str, sh
     """
     index = "CREATE INDEX ON pg_temp.changed (relation)"
     _run_both(
-        (before, f"{_PREPARE}; {fill_blocks}; CALL pg_temp.for_each_table({literal(suspecting)})"),
-        (after, f"{_PREPARE}; {fill_blocks}; CREATE TEMP TABLE gone (LIKE changed)"),
+        (before, f"{_PREPARE}; {fill_blocks}; {_WARM}; CALL pg_temp.for_each_table({literal(suspecting)})"),
+        (after, f"{_PREPARE}; {fill_blocks}; {_WARM}; CREATE TEMP TABLE gone (LIKE changed)"),
     )
     copy_rows(before, "TABLE pg_temp.suspects", after, "pg_temp.suspects")
     show("following the changed rows to their new versions")
