@@ -57,7 +57,9 @@ def measure() -> Generator[Row]:
             large.append(revert(lakebase, "large", FEW_ROWS, LARGE_ROWS // FEW_ROWS))
         reads = [first_row_seconds(lakebase, "large") for _ in range(ROUNDS)]
         yield from rows(small, large, reads, revert(lakebase, "large", MANY_ROWS, 1))
-        yield fact("undo-previewed", f"`--apply` of {FEW_ROWS:,} rows after a preview", "s", after_preview_seconds(lakebase))
+        yield fact(
+            "undo-previewed", f"`--apply` of {FEW_ROWS:,} rows after a preview", "s", after_preview_seconds(lakebase)
+        )
         what = f"one customer of {CUSTOMERS:,} in {_size(LARGE_ROWS)} back to a time"
         yield fact("undo-customer", what, "s", customer_seconds(lakebase), 30.0)
 
@@ -68,12 +70,21 @@ def rows(small: list[Revert], large: list[Revert], reads: list[float], many: Rev
     few = f"reverting {FEW_ROWS:,} scattered rows of {_size(LARGE_ROWS)}"
     wait_seconds = max(it.commit_wait_seconds for it in (*small, *large, many))
     return [
-        fact("undo-psql", f"`psql --at` of {_size(LARGE_ROWS)}, until the first row", "s", statistics.median(reads), 3.0),
+        fact(
+            "undo-psql", f"`psql --at` of {_size(LARGE_ROWS)}, until the first row", "s", statistics.median(reads), 3.0
+        ),
         fact("undo-few", few, "s", statistics.median(it.seconds for it in large), 10.0),
         compare("undo-few-ratio", f"{few} ÷ of {_size(SMALL_ROWS)}", "s", pairs, 1.3, "lower"),
         fact("undo-many", f"reverting {MANY_ROWS:,} rows", "s", many.seconds),
         fact("undo-mistake", "the wrong UPDATE of these rows", "s", many.mistake_seconds),
-        compare("undo-many-ratio", "that revert ÷ the wrong UPDATE", "s", [(many.seconds, many.mistake_seconds)], 1.5, "lower"),
+        compare(
+            "undo-many-ratio",
+            "that revert ÷ the wrong UPDATE",
+            "s",
+            [(many.seconds, many.mistake_seconds)],
+            1.5,
+            "lower",
+        ),
         fact("undo-memory", "the memory of that revert", "MiB", many.memory_mib, 300.0),
         fact("undo-commits", "a client's longest wait for a commit during these reverts", "s", wait_seconds),
     ]
@@ -151,10 +162,19 @@ def customer_seconds(lakebase: LocalLakebase) -> float:
         connection.execute("create index on large (customer); analyze large")
         with _writer(lakebase):
             moment = str(value(connection, "select clock_timestamp()::text"))
-            commit(connection, "update large set balance = -1 where customer = 7", "update large set balance = 1 where id = 8")
+            commit(
+                connection,
+                "update large set balance = -1 where customer = 7",
+                "update large set balance = 1 where id = 8",
+            )
             lakebase.wait_page_server(0, after_generation=0, timeout_seconds=600)
-            seconds = _seconds(lakebase, "revert", "--to", moment, "--where", "customer = 7", "--except=small", "--apply")
-        assert number(connection, "select count(*) from large where customer = 7 and balance = 0") == LARGE_ROWS // CUSTOMERS
+            seconds = _seconds(
+                lakebase, "revert", "--to", moment, "--where", "customer = 7", "--except=small", "--apply"
+            )
+        assert (
+            number(connection, "select count(*) from large where customer = 7 and balance = 0")
+            == LARGE_ROWS // CUSTOMERS
+        )
         assert number(connection, "select balance from large where id = 8") == 1
     _await_removal(lakebase)
     return seconds

@@ -28,6 +28,8 @@ def test_mistakes_are_undone_and_later_commits_stay(patient: Lakebase) -> None:
     """The rows travel between pods through `kubectl exec`. The commands run side by side, since they mostly wait for pods."""
     sql(patient, _TABLES)
     wrong = sql(patient, "UPDATE undone SET n = 0; SELECT pg_current_xact_id()").strip()
+    worse = sql(patient, "UPDATE undone SET n = -1 WHERE id = 1; SELECT pg_current_xact_id()").strip()
+    sql(patient, "ALTER TABLE undone ADD note text; UPDATE undone SET note = 'later' WHERE id = 2")
     dropping = sql(
         patient, "INSERT INTO undone VALUES (3, 3); DROP TABLE regained; SELECT pg_current_xact_id()"
     ).strip()
@@ -44,11 +46,14 @@ def test_mistakes_are_undone_and_later_commits_stay(patient: Lakebase) -> None:
     with ThreadPoolExecutor() as threads:
         copying = ("recover", "--table", "regained", "--before", dropping)
         recovery = threads.submit(patient.command, *copying, seconds=READY_SECONDS)
-        assert "public.undone: 2 rows went back" in patient.command("revert", wrong, "--apply", seconds=READY_SECONDS)
+        assert "id 2    n 0 → 2" in patient.command("revert", wrong, worse, seconds=READY_SECONDS)
+        told = patient.command("revert", wrong, worse, "--apply", seconds=READY_SECONDS)
+        assert "public.undone: 2 rows went back" in told
         assert "has the 2 rows of public.regained. Its owner is app" in recovery.result()
 
     sums = f"SELECT (SELECT sum(n) FROM undone), (SELECT sum(n) FROM recovered_{dropping}.regained)"
     assert sql(patient, sums).strip() == "6|3"
+    assert sql(patient, "SELECT note FROM undone WHERE id = 2").strip() == "later"
 
     def left() -> list[str]:
         listed = patient.namespace.kubectl("get", f"{Branch.resource},pods", "--output=name")

@@ -282,9 +282,9 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
         commit(admin, "CREATE PUBLICATION everything FOR ALL TABLES")
         admin.execute("SELECT pg_create_logical_replication_slot('decoded', 'test_decoding', temporary => true)")
         rehearsal = stored(lakebase).branch("rehearsal")
+        previewed = rehearsal.command("revert", *arguments, "--json").stdout
         rehearsed = rehearsal.command("revert", *arguments, "--apply", "--json").stdout
         lakebase.command("branch", "--name", "rehearsal", "--delete")
-        previewed = lakebase.command("revert", *arguments, "--json").stdout
         statements = lakebase.command("revert", *arguments, "--sql").stdout
         assert (
             rows(

@@ -34,6 +34,7 @@ from lakebase_testing.undoing import (
     ROLES,
     WAITS,
     commit,
+    delete_previews,
     empty_application,
     past_branches,
     rows,
@@ -432,9 +433,21 @@ def members(connection: Connection) -> dict[int, dict[str, object]]:
     return dict(found.fetchall())
 
 
+class Onlooker(Person):
+    """Counts the searches of a command, each of which takes two branches."""
+
+    def __init__(self) -> None:
+        super().__init__(poll_seconds=0.02)
+        self.searches = 0
+
+    def progress(self, text: str) -> None:
+        """Shows nothing."""
+        self.searches += text.startswith("looking for the rows of transaction")
+
+
 def judge_history(lakebase: LocalLakebase, stock: StockServer, seed: int, *, fails_over: bool) -> None:
     """Reverts the mistakes of a drawn history as one. Each row must be that of stock PostgreSQL, or a named conflict."""
-    random, target, person = Random(seed), LocalTarget(lakebase.directory), Person(0.02)
+    random, target, person = Random(seed), LocalTarget(lakebase.directory), Onlooker()
     history = drawn_histories.draw_history(random, 3 + seed % 3)
     conflicting = drawn_histories.conflicting_ids(history)
     assert conflicting, "the draw has no conflict"
@@ -454,13 +467,13 @@ def judge_history(lakebase: LocalLakebase, stock: StockServer, seed: int, *, fai
         preview = take_back(target, person, typed_ids, Choices())
         if fails_over:
             lakebase.command("failover", "--force")
-        known, earlier_visits = set(past_branches(lakebase)), dict(visits)
+        earlier_visits = dict(visits)
 
         stopped = take_back(target, person, typed_ids, Choices(applies=True))
         assert (stopped.reverted_by, apart_from_visits()) == (None, spoiled), "none of the mistakes may go back"
-        assert set(past_branches(lakebase)) <= known, "the preview has the rows"
         outcome = take_back(target, person, typed_ids, Choices(applies=True, skips_conflicts=True))
         assert visits != earlier_visits
+    assert (person.searches, delete_previews(lakebase)) == (len(wrong), []), "only the preview searches"
 
     with stock.connect("postgres") as judge, judge.transaction(force_rollback=True):
         right = (statement for it in history if not it.is_wrong for statement in it.statements)

@@ -106,6 +106,9 @@ def keep_preview(
     for name in branches.kept(naming.ANNOTATION_PREVIEW)[_KEPT_MAX - 1 :]:
         branches.delete(Declared(name))
     branches.keep(branch, KEPT_MINUTES)
+    branches.person.remark(
+        f"the branch {branch.name} keeps these rows for --apply, and expires in {KEPT_MINUTES} minutes"
+    )
 
 
 def _form(superuser: Session, plans: Sequence[Sequence[Steps]]) -> str:

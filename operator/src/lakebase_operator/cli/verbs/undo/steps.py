@@ -107,10 +107,7 @@ class Steps:
         return bool(self.work.deletes or self.work.inserts or set(columns) & set(self.work.columns))
 
     def image(self, row: str) -> str:
-        """Returns the expression for a row of any moment as text. Every type has a text form, but not every type has equality.
-
-        The text has the table's present columns, and nulls in those that were added.
-        """
+        """Returns the expression for a row of any moment as text: the present columns, with nulls in the added ones."""
         values = ("NULL" if it in self.added else f"{row}.{it.name}{it.cast}" for it in self.table.columns)
         return f"ROW({', '.join(values)})::text"
 

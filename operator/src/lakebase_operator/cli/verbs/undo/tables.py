@@ -49,6 +49,10 @@ class Table:
     is_unlogged: bool
     columns: tuple[Column, ...]
 
+    def image(self, row: str) -> str:
+        """Returns the expression for a row as text. Every type has a text form, but not every type has equality."""
+        return text_of(row, [f"{column.name}{column.cast}" for column in self.columns])
+
 
 @dataclass(frozen=True)
 class Equality:
