@@ -176,6 +176,8 @@ class _Switch:
 
     def _lead_to(self, address: dict[str, str]) -> None:
         for connection in list(self._connected):
+            # If Django fails to connect to one alias, it leaves the others in a transaction, and would never reconnect them.
+            connection.in_atomic_block = connection.closed_in_transaction = False
             connection.inc_thread_sharing()
             connection.close()
             connection.dec_thread_sharing()
