@@ -1,4 +1,4 @@
-"""Hatchling's hooks for the wheel `lakebase`: the operator's metadata, and the engine with its library.
+"""Hatchling's hooks for the wheels `lakebase` and `lakebase-client`: the operator's metadata, and the engine with its library.
 
 LAKEBASE_WHEEL_BIN names a directory with both binaries. Without it cargo compiles them, in the profile LAKEBASE_WHEEL_PROFILE
 (release). The wheel is tagged for the machine that built it; `scripts/wheel` turns that into a manylinux tag.
@@ -7,6 +7,7 @@ LAKEBASE_WHEEL_BIN names a directory with both binaries. Without it cargo compil
 import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 import tempfile
@@ -24,6 +25,9 @@ LIBRARY = "liblakebase_vfs.so"
 LIBRARY_DIRECTORY = "lib/lakebase"
 # The licences of the crates that are linked into the binaries. `scripts/release` puts this file beside pyproject.toml.
 LICENCES = "licences.txt"
+CLIENT = "lakebase-client"
+# The dependencies that the client does not get, each with the extra that brings it. Only the operator's own process needs kopf.
+NOT_FOR_CLIENT = {"kubernetes": "kubernetes", "kopf": None}
 
 
 class OperatorMetadata(MetadataHookInterface):
@@ -31,10 +35,15 @@ class OperatorMetadata(MetadataHookInterface):
 
     def update(self, metadata: dict[str, Any]) -> None:
         """Fills in every dynamic field."""
-        operator = tomllib.loads((Path(self.root) / "operator" / "pyproject.toml").read_text())["project"]
+        operator = tomllib.loads((Path(__file__).parent.parent / "operator" / "pyproject.toml").read_text())["project"]
         metadata.update({field: operator[field] for field in metadata["dynamic"]})
-        # For machines that have no PostgreSQL 17 or 18.
-        metadata["optional-dependencies"]["postgres"] = ["lakebase-postgres"]
+        if metadata["name"] != CLIENT:
+            # For machines that have no PostgreSQL 17 or 18.
+            metadata["optional-dependencies"]["postgres"] = ["lakebase-postgres"]
+            return
+        by_name = {re.split(r"[^\w.-]", each)[0]: each for each in operator["dependencies"]}
+        metadata["dependencies"] = [each for name, each in by_name.items() if name not in NOT_FOR_CLIENT]
+        metadata["optional-dependencies"] = {extra: [by_name[name]] for name, extra in NOT_FOR_CLIENT.items() if extra}
 
 
 class EngineBinaries(BuildHookInterface[WheelBuilderConfig]):

@@ -16,7 +16,7 @@ from bench.databases import QUIET, pgbench_database
 from bench.report import Row, compare, fact
 from bench.servers import ending
 from bench.usage import Usage, of_processes, table
-from lakebase.pytest_plugin import _Supply  # pyright: ignore[reportPrivateUsage]  # The fixture needs a running pytest.
+from lakebase._supply import Supply
 from lakebase_operator.api.branch import BRANCHES_MAX
 from lakebase_operator.platform.branch_list_poll import calm_seconds
 from lakebase_testing.kms_policy import kms_policy
@@ -132,7 +132,7 @@ def measure_fixture() -> list[Row]:
 
 def _waits_of_tests(host: api.Lakebase, test_seconds: float) -> float:
     """The time that a test spends in the fixture and on its first row. The mean, since branches get ready in pairs."""
-    supply, seconds = _Supply(host), list[float]()
+    supply, seconds = Supply(host.branch, api.Branch.delete), list[float]()
     branch = supply.take()
     for _ in range(TESTS):
         hold(test_seconds)

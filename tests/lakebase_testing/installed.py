@@ -27,9 +27,14 @@ class Installation:
         """The virtual environment, which is not on PATH."""
         return self.home / "venv"
 
-    def install(self, *arguments: str, with_pip: bool = False) -> None:
-        """Installs packages. The user owns them afterwards, or Python would compile them again at each start."""
-        python = self.venv / "bin" / "python"
+    def install(self, *arguments: str, with_pip: bool = False, into: str = "venv") -> None:
+        """Installs packages. The user owns them afterwards, or Python would compile them again at each start.
+
+        into: a virtual environment in the home directory, which is created if it is missing.
+        """
+        python = self.home / into / "bin" / "python"
+        if not python.exists():
+            subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.home / into], check=True)
         # Copies, because the change of owner below would reach uv's cache through hard links.
         uv = ["uv", "pip", "install", "--python", python, "--link-mode", "copy"]
         install = [python, "-m", "pip", "install"] if with_pip else uv

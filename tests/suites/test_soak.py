@@ -54,7 +54,7 @@ def test_soak_stores(run: Commands) -> None:
 
 
 def test_soak_fixture(run: Commands) -> None:
-    """A hundred tests with the fixture `lakebase_branch`, in a project that has only the wheel."""
+    """A hundred tests with the fixture `lakebase_branch`, in a project that has only the wheel, and beside pytest's plugins."""
     run.pytest("tests/wheel/test_fixture.py --timeout 1200")
 
 

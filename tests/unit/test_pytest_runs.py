@@ -9,7 +9,7 @@ import pytest
 
 from lakebase import Error
 from lakebase._leftovers import Mark, has_ended
-from lakebase._seeding import call_seed
+from lakebase.pytest_plugin import call_seed
 
 OWN = Mark.of("tmp-00000000", os.getpid())
 LIVING = replace(OWN, seed="tmp-11111111")

@@ -32,7 +32,7 @@ PLACE = "Kunden portal (v2) @ci, it's $HOME #1: 100% & größe; a=b "
 """The directory of the lakebase and the projects. Its path is filled up to `PLACE_BYTES`."""
 PLACE_BYTES = 200
 GUIDE = TOP / "docs" / "guides" / "python.md"
-PYTEST = '~/venv/bin/pytest --lakebase="$SHOP"'
+PYTEST = '~/recipes/bin/pytest --lakebase="$SHOP"'
 
 
 @pytest.fixture(scope="module")
@@ -53,22 +53,19 @@ def extra(user: Installation, shop: Path) -> dict[str, str]:
     return {"PYTHONPATH": f"{user.home}/extra", "PATH": f"{user.home}/bin:/usr/bin:/bin", "SHOP": str(shop)}
 
 
-@pytest.fixture(scope="module")
-def first_up(user: Installation, extra: dict[str, str]) -> Iterator[str]:
-    """The output of two first `up` commands at once. All tests use that lakebase, and the last one stops it."""
-    export = [
-        "uv",
-        "export",
-        "--quiet",
-        "--frozen",
-        "--only-group",
-        "recipes",
-        "--no-hashes",
-        "-o",
-        user.home / "recipes.txt",
-    ]
+def install_client(user: Installation, wheel: Path, group: str) -> None:
+    """Makes a virtual environment of a group's name, with that group of the lock file and the wheel `lakebase-client`."""
+    listed = user.home / f"{group}.txt"
+    export = ["uv", "export", "--quiet", "--frozen", "--only-group", group, "--no-hashes", "-o", listed]
     subprocess.run(export, cwd=TOP / "operator", check=True)
-    user.install("--requirement", "recipes.txt")
+    (client,) = wheel.parent.glob("lakebase_client-*.whl")
+    user.install("--constraint", "constraints.txt", "--requirement", str(listed), str(client), into=group)
+
+
+@pytest.fixture(scope="module")
+def first_up(user: Installation, wheel: Path, extra: dict[str, str]) -> Iterator[str]:
+    """The output of two first `up` commands at once. All tests use that lakebase, and the last one stops it."""
+    install_client(user, wheel, "recipes")
     (user.home / "shop.yaml").write_text(MANIFEST)
     up = 'lakebase up --dir "$SHOP" -f shop.yaml'
     try:
@@ -85,11 +82,11 @@ class Projects:
     shop: Path
     variables: dict[str, str]
 
-    def write(self, name: str, more: Mapping[str, str] | None = None) -> Path:
-        """Unpacks `projects/NAME.txt`, in which a line `-- PATH --` begins each file, and returns the directory."""
-        root = self.shop.parent / name
+    def write(self, project: str, more: Mapping[str, str] | None = None, name: str = "") -> Path:
+        """Unpacks `projects/PROJECT.txt`, in which a line `-- PATH --` begins each file, and returns the directory."""
+        root = self.shop.parent / (name or project)
         self.user.output(f"mkdir {quote(str(root))}")
-        _, *parts = re.split(r"(?m)^-- (.+) --\n", (Path(__file__).parent / "projects" / f"{name}.txt").read_text())
+        _, *parts = re.split(r"(?m)^-- (.+) --\n", (Path(__file__).parent / "projects" / f"{project}.txt").read_text())
         for path, text in {**dict(zip(parts[::2], parts[1::2], strict=True)), **(more or {})}.items():
             (root / path).parent.mkdir(parents=True, exist_ok=True)
             (root / path).write_text(text)
@@ -155,10 +152,62 @@ def test_a_run_without_a_seed_cleans_up_after_a_killed_one(projects: Projects) -
         os.kill(pid, signal.SIGKILL)
     wait_for("the end of the first run", lambda: procfs.find(pid) is None)
 
-    projects.run(root, f"{PYTEST} -k 'module and 2'")
+    # The wheel `lakebase` has the fixtures, too.
+    projects.user.install("--constraint", "recipes.txt", "pytest")
+    projects.run(root, f"{PYTEST.replace('recipes', 'venv')} -k 'module and 2'")
 
     assert projects.branches() == set()
     assert projects.ask_lakebase("SELECT nextval('visits_id_seq'); DROP TABLE visits, cache") == "2"
+
+
+def test_the_fixture_depends_on_nothing_that_tests_replace(projects: Projects) -> None:
+    """Regression: after a test with a frozen clock, the branches of other tests had expired. Without sockets, there were none."""
+    assert " 4 passed" in projects.run(projects.write("replacing"), f"{PYTEST} --disable-socket -W error -p no:asyncio")
+
+
+def test_a_project_gets_no_library_for_kubernetes(user: Installation, first_up: str) -> None:
+    """The wheel `lakebase` brings them, and they decide the versions of a dozen other packages in the project."""
+    packages = {path.name.split("-")[0] for path in user.home.glob("recipes/lib/*/site-packages/*.dist-info")}
+
+    refused = user.shell("""recipes/bin/python -c 'import lakebase; lakebase.kubernetes("demo")'""")
+
+    assert packages & {"lakebase_client", "kubernetes", "kopf"} == {"lakebase_client"}
+    assert "lakebase._error.Error: a lakebase on Kubernetes needs the package `kubernetes`" in refused.stderr
+
+
+@pytest.mark.soak
+def test_the_fixture_works_beside_the_most_used_plugins(projects: Projects, wheel: Path) -> None:
+    """All of them are loaded, and each is used. A fork has no threads, and a rerun sets up the session's fixtures again."""
+    install_client(projects.user, wheel, "plugins")
+    root, command = projects.write("plugins"), PYTEST.replace("recipes", "plugins")
+    reports = "--cov=. --html=report.html --ctrf=report.json --metadata a b --typeguard-packages=shop"
+
+    for options, outcome in {
+        f"{reports} --block-network --disable-socket --allow-unix-socket": " 13 passed, 1 xfailed, 1 rerun ",
+        "-n 2 --splits 1 --group 1 --count 2 -k 'mocks or clock' -p no:benchmark": " 8 passed ",
+        "--forked -k 'mocks_of_http or clock'": " 2 passed",
+        "-k rerun": " 1 passed, 13 deselected, 1 rerun ",
+    }.items():
+        assert outcome in projects.run(root, f"{command} {options}")
+        assert projects.branches() == set()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("branches", [1, 3])
+def test_an_interrupted_run_leaves_no_branch(projects: Projects, branches: int) -> None:
+    """Ctrl-C reaches the helper process, too. It comes while the seed is made, or while the first tests' branches are."""
+    root = projects.write("seedless", name=f"interrupted-{branches}")
+    # A shell lets the commands that it starts in the background ignore SIGINT.
+    start = f"setsid env --default-signal=INT {PYTEST} -k killed > log 2>&1 & echo $!"
+    pid = int(projects.run(root, start))
+    try:
+        wait_for("the run's branches", lambda: len(projects.branches()) >= branches)
+    finally:
+        os.killpg(pid, signal.SIGINT)
+    wait_for("the end of the run", lambda: procfs.find(pid) is None)
+
+    assert "KeyboardInterrupt" in (root / "log").read_text()
+    assert projects.branches() == set()
 
 
 @pytest.mark.promise("The recipes for Django and SQLAlchemy run tests on branches, and never reach the lakebase")
@@ -166,7 +215,9 @@ def test_the_recipe_for_django(projects: Projects) -> None:
     """The settings name the lakebase itself. Regression: with the obvious recipe, Django's flush emptied it."""
     (conftest,) = blocks(GUIDE, "python", below="Django")
 
-    assert " 8 passed" in projects.run(projects.write("django", {"conftest.py": conftest}), PYTEST)
+    said = projects.run(projects.write("django", {"conftest.py": conftest}), PYTEST)
+
+    assert " 8 passed, 1 xfailed" in said
 
 
 @pytest.mark.promise("The recipes for Django and SQLAlchemy run tests on branches, and never reach the lakebase")

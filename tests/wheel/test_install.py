@@ -38,9 +38,10 @@ def test_wheel_of_a_release_has_the_licences_of_its_crates(tmp_path: Path) -> No
     """The MIT and BSD licences require their text in every copy of a program. The layout is that of `scripts/release`."""
     source = tmp_path / "source"
     shutil.copytree(TOP / "operator" / "src", source / "operator" / "src", ignore=shutil.ignore_patterns("__pycache__"))
-    (source / "packaging").mkdir()
+    (source / "packaging" / "client").mkdir(parents=True)
     for name in ("pyproject.toml", "LICENSE", "operator/pyproject.toml", "packaging/hatch_hooks.py"):
         shutil.copy(TOP / name, source / name)
+    shutil.copy(TOP / "packaging" / "client" / "pyproject.toml", source / "packaging" / "client")
     (source / "licences.txt").write_text("the crates' licences")
     # A small program in the engine's place, which would take seconds to compress.
     (tmp_path / "lakebase").symlink_to(environment().bin / "compare-pages")
@@ -49,7 +50,7 @@ def test_wheel_of_a_release_has_the_licences_of_its_crates(tmp_path: Path) -> No
 
     subprocess.run([TOP / "scripts" / "wheel", tmp_path, source], env=variables, check=True)
 
-    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as archive:
+    with zipfile.ZipFile(next(tmp_path.glob("lakebase-*.whl"))) as archive:
         (name,) = (name for name in archive.namelist() if name.endswith(".data/data/share/doc/lakebase/licences.txt"))
         assert archive.read(name) == b"the crates' licences"
 

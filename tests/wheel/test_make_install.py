@@ -49,7 +49,7 @@ def test_the_readme_works_without_the_clone(wheel: Path, home: Path) -> None:
     # The README's line of pip, with uv's cache.
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", project / ".venv"], check=True)
     uv = ["uv", "pip", "install", "--quiet", "--link-mode", "copy", "--python", python]
-    subprocess.run([*uv, "pytest>=9,<10", *installed.glob("lakebase-*.whl")], check=True)
+    subprocess.run([*uv, "pytest>=9,<10", *installed.glob("lakebase_client-*.whl")], check=True)
     give_to_postgres(project)
 
     seen = typed("".join(commands("README.md", "Install")))

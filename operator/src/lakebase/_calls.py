@@ -1,19 +1,20 @@
 """Carries out the calls of `_databases.py` with the verbs and targets of the command line."""
 
-import asyncio
 import logging
 import re
 import secrets
 import uuid
 from collections.abc import Callable, Generator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass
+from contextvars import ContextVar
 from datetime import UTC, datetime
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Self, TypeVar
 
+from lakebase._databases import Named
 from lakebase._error import Error
+from lakebase._event_loop import outside_event_loop
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.cli import values
 from lakebase_operator.cli.errors import EXPECTED
@@ -38,6 +39,8 @@ _Result = TypeVar("_Result")
 
 _UNNAMED = re.compile("tmp-[0-9a-f]{8}")
 _UNNAMED_LIFETIME = "1d"
+IS_INTERRUPTED = ContextVar[Callable[[], bool]]("is_interrupted", default=lambda: False)
+"""In the fixtures' helper process, which gets no Ctrl-C, tells whether the caller has stopped waiting."""
 
 
 class _Program(Person):
@@ -49,13 +52,10 @@ class _Program(Person):
     def remark(self, text: str) -> None:
         logging.getLogger("lakebase").info("%s", text)
 
-
-@dataclass(frozen=True)
-class Named:
-    """A lakebase, or one particular branch: a later branch of the same name has another identity."""
-
-    name: str
-    identity: str = ""
+    def pause(self) -> None:
+        if IS_INTERRUPTED.get()():
+            raise KeyboardInterrupt
+        super().pause()
 
 
 class Calls:
@@ -66,8 +66,6 @@ class Calls:
         self.lakebase = Named(self._run(lambda host, _: host.name))
         self.annotations: dict[str, str] = {}
         """What branches without a name and an expiry of their own are annotated with."""
-        self.branch_addresses: set[tuple[str, int]] = set()
-        """The host and the port of each branch whose login was asked for."""
 
     @classmethod
     def local(cls, root: Path) -> Self:
@@ -77,6 +75,11 @@ class Calls:
     @classmethod
     def kubernetes(cls, name: str, namespace: str | None) -> Self:
         """Finds a LakebaseCluster."""
+        if find_spec("kubernetes") is None:
+            raise Error(
+                "a lakebase on Kubernetes needs the package `kubernetes`: "
+                "install the wheel lakebase-client again, with its extra `[kubernetes]`"
+            )
         # The client of Kubernetes takes a second to import.
         from lakebase_operator.cli.kubernetes.session import connected
         from lakebase_operator.cli.kubernetes.target import KubernetesTarget
@@ -93,10 +96,11 @@ class Calls:
 
     def login(self, database: Named, user: str | None = None) -> Login:
         """Returns a login at the lakebase or at a branch; by default the application's."""
-        login = self._run(lambda host, _: _checked(host, database).login(user=user))
-        if database != self.lakebase:
-            self.branch_addresses.add((login.host, login.port))
-        return login
+        return self._run(lambda host, _: _checked(host, database).login(user=user))
+
+    def dsn(self, database: Named) -> str:
+        """Returns the application's login as a URI."""
+        return self.login(database).uri
 
     def is_asleep(self) -> bool:
         """Whether the lakebase sleeps. It is an error if it is stopped."""
@@ -285,14 +289,6 @@ class Calls:
         return outside_event_loop(run)
 
 
-def outside_event_loop(call: Callable[[], _Result]) -> _Result:
-    """Calls a function that runs an event loop of its own. A thread can run only one."""
-    if not _is_in_event_loop():
-        return call()
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(call).result()
-
-
 def _find(host: Target, name: str) -> FoundBranch | None:
     found = host.branches.find(name)
     return found if found is not None and found.lakebase == host.name else None
@@ -329,11 +325,3 @@ def _parsed(argument: str, parse: Callable[[str], _Result], text: object) -> _Re
         return parse(text)
     except ValueError as error:
         raise Error(f"{argument}: {error}") from None
-
-
-def _is_in_event_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True

@@ -3,6 +3,7 @@
 import gc
 import os
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
 from pathlib import Path
@@ -11,11 +12,19 @@ from typing import TYPE_CHECKING, Self
 if TYPE_CHECKING:
     from uuid import UUID
 
-    from lakebase._calls import Calls, Named
+    from lakebase._calls import Calls
     from lakebase_operator.cli.verbs.undo.outcome import Outcome
     from lakebase_operator.platform.history.listing import Listing
 
 TIMEOUT_SECONDS = 600.0
+
+
+@dataclass(frozen=True)
+class Named:
+    """A lakebase, or one particular branch: a later branch of the same name has another identity."""
+
+    name: str
+    identity: str = ""
 
 
 def local(directory: str | os.PathLike[str] = ".lakebase") -> "Lakebase":
@@ -31,7 +40,7 @@ def kubernetes(name: str, *, namespace: str | None = None) -> "Lakebase":
 class Database:
     """A lakebase or a branch. Every method may raise Error."""
 
-    def __init__(self, calls: "Calls", named: "Named") -> None:
+    def __init__(self, calls: "Calls", named: Named) -> None:
         self._calls, self._named = calls, named
         self.name = named.name
 
@@ -41,7 +50,7 @@ class Database:
     @cached_property
     def dsn(self) -> str:
         """The application user's connection URI, with the password. On Kubernetes it works inside the cluster."""
-        return self._calls.login(self._named).uri
+        return self._calls.dsn(self._named)
 
     def branch(
         self,

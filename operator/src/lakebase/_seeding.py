@@ -3,18 +3,16 @@
 A branch has what is in WAL. That lacks the rows of unlogged tables, and has each sequence up to 32 values ahead.
 """
 
-import asyncio
-import inspect
 import warnings
-from collections.abc import Awaitable, Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 
 import psycopg
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
-from lakebase._calls import Calls, Named, outside_event_loop
-from lakebase._databases import TIMEOUT_SECONDS, Branch
+from lakebase._calls import Calls
+from lakebase._databases import TIMEOUT_SECONDS, Named
 from lakebase._error import Error
 from lakebase_operator.postgres.connection import Connection, session
 from lakebase_operator.postgres.login import Login
@@ -56,12 +54,12 @@ _AS_SUPERUSER = "set lakebase_superuser_seed = true in pytest's configuration"
 def make_seed(
     calls: Calls,
     name: str,
-    fill: Callable[[Branch], object],
+    fill: Callable[[Named], object],
     *,
     lifetime: str,
     is_superuser: bool,
     is_one_machine: bool,
-) -> Branch:
+) -> Named:
     """Makes the branch, and has it filled. Raises: Error, and whatever `fill` raises.
 
     is_superuser: the application's user is a superuser meanwhile, and so owns all that is created.
@@ -79,7 +77,7 @@ def make_seed(
     )
     # A value that was the same before and after is that of the branch's moment. The lakebase itself is only read.
     unchanged = dict(before.items() & _look_at_parent(calls, warns=False).items())
-    seed, application = Branch(calls, made), calls.login(made)
+    application = calls.login(made)
     with _explained():
         admin = _admin(calls, made, is_required=is_superuser) if has_superuser else application
     if not admin.user:
@@ -88,12 +86,12 @@ def make_seed(
             "tables for branching, so tests may see gaps in sequence values and empty unlogged tables: "
             f"{_AS_SUPERUSER}"
         )
-        fill(seed)
-        return seed
+        fill(made)
+        return made
     with _explained(), _connect(admin) as connection:
         _set_values(connection, unchanged)
         is_promoted = is_superuser and _set_superuser(connection, application.user, is_superuser=True)
-    fill(seed)
+    fill(made)
     with _explained(), _connect(admin) as connection:
         for (database,) in connection.execute(_DATABASES).fetchall():
             _put_into_wal(admin, str(database))
@@ -101,31 +99,7 @@ def make_seed(
             _set_superuser(connection, application.user, is_superuser=False)
         # This commit also makes those durable that the seed has made with `synchronous_commit = off`.
         connection.execute("SELECT pg_logical_emit_message(true, 'lakebase', 'seeded')")
-    return seed
-
-
-def call_seed(seed: object, dsn: str) -> None:
-    """Calls the user's function, and awaits its result if it is `async`. Raises: Error, and whatever the function raises."""
-    if not callable(seed):
-        raise Error(
-            f"lakebase_seed must return a function that takes a connection URI, but returned {type(seed).__name__}"
-        )
-    result = seed(dsn)
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise Error(
-            "the function that lakebase_seed returns has a `yield`, so its body would never run: remove the `yield`"
-        )
-    if inspect.isawaitable(result):
-        outside_event_loop(lambda: _await(result))
-
-
-def _await(result: Awaitable[object]) -> None:
-    async def wait() -> None:
-        await result
-
-    # With a factory, the runner leaves the thread's current loop alone, which may be that of pytest-asyncio.
-    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-        runner.run(wait())
+    return made
 
 
 def _look_at_parent(calls: Calls, *, warns: bool = True) -> dict[object, object]:

@@ -1,24 +1,22 @@
 """The fixture `lakebase_branch`: a fresh branch for each test, made of one that is seeded once per run (`_run.py`)."""
 
+import inspect
 import traceback
-from collections import deque
 from collections.abc import Callable, Generator, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import pytest
 
 import lakebase
-from lakebase._run import ONE_SEED, RUN, Run
+from lakebase._error import ONE_SEED
+from lakebase._run import RUN, Run
 
 Seed = Callable[[str], object]
 """Fills the database of a connection URI. It may be `async`."""
 AroundSeed = Callable[[lakebase.Branch], AbstractContextManager[object]]
 """Returns the context in which the seed is called."""
 
-_BRANCHES_AHEAD = 2
-"""A branch's members start one after the other, so making a single one leaves the processors idle while short tests wait."""
 _FIRST_SEED = pytest.StashKey[Seed | None]()
 _WHERE = (
     "the lakebase that the fixture lakebase_branch makes branches of: "
@@ -28,13 +26,15 @@ _WHERE = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Adds `--lakebase`, and the keys of pytest's configuration file."""
-    parser.addoption("--lakebase", metavar="WHERE", help=_WHERE)
+    parser.addoption(
+        "--lakebase", metavar="WHERE", help=f"{_WHERE}. Write --lakebase=WHERE, or pytest takes it for a test path"
+    )
     parser.addini("lakebase", _WHERE, default=".lakebase")
     parser.addini("lakebase_superuser_seed", "lakebase_seed runs as a superuser", type="bool", default=False)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Touches no lakebase and no file: most runs of pytest use none of these fixtures."""
+    """Touches no lakebase, and starts no process: most runs of pytest use none of these fixtures."""
     config.stash[RUN] = Run(config)
 
 
@@ -60,7 +60,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
         return
     frames = [(frame.f_globals.get("__name__"), frame.f_code.co_name) for frame, _ in traceback.walk_tb(raised.tb)]
     # What `fill` calls is the user's seed or migrations, whose traceback the user needs.
-    is_from_seed = (__name__, "fill") in frames and frames[-1] != ("lakebase._seeding", "call_seed")
+    is_from_seed = (__name__, "fill") in frames and frames[-1] != (__name__, "call_seed")
     if call.when == "setup" and any(module == __name__ for module, _ in frames) and not is_from_seed:
         outcome.get_result().longrepr = raised.getrepr(style="value", chain=False)
 
@@ -73,28 +73,28 @@ def lakebase_seed() -> Seed | None:
 
 @pytest.fixture
 def lakebase_branch(
-    pytestconfig: pytest.Config, lakebase_seed: Seed | None, _lakebase_supply: "_Supply"
+    pytestconfig: pytest.Config, lakebase_seed: Seed | None, _lakebase_supply: None
 ) -> Iterator[lakebase.Branch]:
     """A branch of the seeded database for this test alone. Connect to its `dsn`."""
-    with _lent(pytestconfig, lakebase_seed, _lakebase_supply) as branch:
+    with _lent(pytestconfig, lakebase_seed) as branch:
         yield branch
 
 
 @pytest.fixture(scope="class")
 def lakebase_class_branch(
-    pytestconfig: pytest.Config, lakebase_seed: Seed | None, _lakebase_supply: "_Supply"
+    pytestconfig: pytest.Config, lakebase_seed: Seed | None, _lakebase_supply: None
 ) -> Iterator[lakebase.Branch]:
     """A branch of the seeded database that the tests of a class share."""
-    with _lent(pytestconfig, lakebase_seed, _lakebase_supply) as branch:
+    with _lent(pytestconfig, lakebase_seed) as branch:
         yield branch
 
 
 @pytest.fixture(scope="module")
 def lakebase_module_branch(
-    pytestconfig: pytest.Config, lakebase_seed: Seed | None, _lakebase_supply: "_Supply"
+    pytestconfig: pytest.Config, lakebase_seed: Seed | None, _lakebase_supply: None
 ) -> Iterator[lakebase.Branch]:
     """A branch of the seeded database that the tests of a module share."""
-    with _lent(pytestconfig, lakebase_seed, _lakebase_supply) as branch:
+    with _lent(pytestconfig, lakebase_seed) as branch:
         yield branch
 
 
@@ -107,60 +107,37 @@ def _lakebase_around_seed() -> AroundSeed:  # pyright: ignore[reportUnusedFuncti
 @pytest.fixture(scope="session")
 def _lakebase_supply(  # pyright: ignore[reportUnusedFunction]  # pytest finds it.
     pytestconfig: pytest.Config, lakebase_seed: Seed | None, _lakebase_around_seed: AroundSeed
-) -> Iterator["_Supply"]:
-    run = pytestconfig.stash[RUN]
-
+) -> Iterator[None]:
     def fill(branch: lakebase.Branch) -> None:
-        from lakebase._seeding import call_seed
-
-        with run.using(branch), _lakebase_around_seed(branch):
+        with _lakebase_around_seed(branch):
             if lakebase_seed is not None:
                 call_seed(lakebase_seed, branch.dsn)
 
     code = getattr(lakebase_seed, "__code__", None)
     source = f"{code.co_filename}:{code.co_firstlineno}" if code else type(lakebase_seed).__name__
-    supply = _Supply(run.seed(fill, source))
-    yield supply
-    supply.close()
+    with pytestconfig.stash[RUN].seeded(fill, source):
+        yield
 
 
-@contextmanager
-def _lent(config: pytest.Config, seed: Seed | None, supply: "_Supply") -> Generator[lakebase.Branch]:
+def call_seed(seed: object, dsn: str) -> None:
+    """Calls the user's function, and awaits its result if it is `async`. Raises: Error, and whatever the function raises."""
+    if not callable(seed):
+        raise lakebase.Error(
+            f"lakebase_seed must return a function that takes a connection URI, but returned {type(seed).__name__}"
+        )
+    result = seed(dsn)
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise lakebase.Error(
+            "the function that lakebase_seed returns has a `yield`, so its body would never run: remove the `yield`"
+        )
+    if inspect.isawaitable(result):
+        # Most runs of pytest need no asyncio.
+        from lakebase._event_loop import run_to_end
+
+        run_to_end(result)
+
+
+def _lent(config: pytest.Config, seed: Seed | None) -> AbstractContextManager[lakebase.Branch]:
     if config.stash.setdefault(_FIRST_SEED, seed) != seed:
         raise lakebase.Error(ONE_SEED)
-    with config.stash[RUN].using(supply.take()) as branch:
-        yield branch
-    supply.discard(branch)
-
-
-class _Supply:
-    """Makes the next tests' branches, and deletes the last one's, while a test runs."""
-
-    def __init__(self, parent: lakebase.Database) -> None:
-        self._parent = parent
-        self._threads = ThreadPoolExecutor(_BRANCHES_AHEAD + 1, thread_name_prefix="lakebase")
-        self._next = deque(self._threads.submit(parent.branch) for _ in range(_BRANCHES_AHEAD))
-        self._deletion: Future[None] | None = None
-
-    def take(self) -> lakebase.Branch:
-        try:
-            return self._next[0].result()
-        finally:
-            # After an interrupt the branch is still being made, and `close` has to find it.
-            if self._next[0].done():
-                self._next.popleft()
-                self._next.append(self._threads.submit(self._parent.branch))
-
-    def discard(self, branch: lakebase.Branch) -> None:
-        earlier, self._deletion = self._deletion, self._threads.submit(branch.delete)
-        if earlier is not None:
-            earlier.result()
-
-    def close(self) -> None:
-        self._threads.shutdown()
-        for unused in self._next:
-            # No test needs that branch, so a failure to make it is none of the run.
-            if unused.exception() is None:
-                unused.result().delete()
-        if self._deletion is not None:
-            self._deletion.result()
+    return config.stash[RUN].lent()
