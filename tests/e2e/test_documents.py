@@ -62,7 +62,7 @@ def test_from_an_empty_cluster_to_a_lakebase_and_back(namespace: Namespace, type
     typed(*commands("docs/operations/security.md", "TLS for clients"))
     typed(*commands("docs/guides/users.md", "Change the application user's password"))
     typed(*commands("docs/guides/users.md", "Create a user with SQL"))
-    typed(*commands("docs/guides/read-replicas.md", "Add or remove replicas"))
+    typed("cp examples/cluster.yaml .", *commands("docs/guides/read-replicas.md", "Add or remove replicas"))
     replicas = namespace.kubectl("get", "lakebase/demo", "-o", "jsonpath={.spec.compute.replicas}")
     assert replicas == "2", "the manifest, which was applied after `kubectl scale`, has the last word"
     tunnel, ask = commands("docs/guides/connect.md", "Connect from outside Kubernetes")

@@ -1,10 +1,11 @@
 """A safekeeper with a full disk refuses WAL. The remaining majority keeps committing, and the status names the full disk."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 import yaml
 
+from lakebase_testing.documents import commands, on_kubernetes
 from lakebase_testing.kubernetes import Document, Lakebase, Namespace, Writer, kubectl, run, wait_for, workers
 
 CLASS = "e2e-small"
@@ -52,8 +53,11 @@ def small() -> Iterator[str]:
 
 
 @pytest.mark.promise("On Kubernetes, a safekeeper with a full disk costs no commit, and recovers by itself")
-def test_safekeeper_with_a_full_disk_is_reported_and_recovers(namespace: Namespace, small: str) -> None:
-    """The safekeeper recovers by itself as soon as space is freed."""
+def test_safekeeper_with_a_full_disk_is_reported_and_recovers(
+    namespace: Namespace, small: str, typed: Callable[..., str]
+) -> None:
+    """The safekeeper recovers by itself as soon as space is freed. The manual's steps follow, but these volumes cannot grow."""
+    look, enlarge, check = on_kubernetes(commands("docs/operations/full-disk.md", "On Kubernetes"))
     lakebase = Lakebase(namespace, safekeepers={"storage": {"size": SIZE, "storageClass": small}})
     lakebase.wait_ready()
     writer = Writer(lakebase)
@@ -62,7 +66,11 @@ def test_safekeeper_with_a_full_disk_is_reported_and_recovers(namespace: Namespa
     namespace.kubectl("exec", "demo-sk-0", "--", "sh", "-c", f"cat /dev/zero > {FILLER} || true")
 
     wait_for("the status names it", lambda: lakebase.condition("Degraded").startswith("DiskFull: demo-sk-0"), 60)
+    assert "The disk is full on demo-sk-0" in typed(look)
     writer.wait_goes_on(len(writer.acknowledged()))
     namespace.kubectl("exec", "demo-sk-0", "--", "rm", FILLER)
     wait_for("the status has nothing to say", lambda: lakebase.condition("Degraded").startswith("Well"), 60)
     writer.stop_and_judge()
+
+    assert "CREATE TABLE" in typed(enlarge, check)
+    wait_for("the refusal", lambda: lakebase.condition("Degraded").startswith("VolumeStaysSmall"), 60)

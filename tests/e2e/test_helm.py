@@ -130,7 +130,7 @@ def test_a_removed_release_can_be_installed_in_another_namespace() -> None:
         kubectl("label", *resources, "app.kubernetes.io/managed-by-")
         install(USUAL)
 
-    assert "kubectl apply --filename crds/" in said
+    assert "The custom resources are not part of this release" in said
 
 
 @pytest.mark.promise("Commits go on while the chart is removed and installed again")

@@ -2,12 +2,13 @@
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import yaml
 
+from lakebase_testing.documents import commands, on_kubernetes
 from lakebase_testing.kubernetes import (
     CommandFailed,
     Document,
@@ -23,7 +24,7 @@ from lakebase_testing.kubernetes import (
 from lakebase_testing.kubernetes_branch import typed_status
 from lakebase_testing.kubernetes_findings import findings
 from lakebase_testing.kubernetes_operator import NAMESPACE
-from lakebase_testing.regions import reported_moment, streaming_to
+from lakebase_testing.regions import MOVED, reported_moment, streaming_to
 
 _URL = "s3://backups/demo"
 # New members keep the nodes busy. A primary that stood still for the default 1.5 s would be replaced under a client.
@@ -34,6 +35,9 @@ _BOTH: Document = {
     "certificateAuthority": {"secretName": "company"},
 }
 _VERIFYING = {"PGSSLMODE": "verify-full", "PGSSLROOTCERT": "/tmp/company.crt"}
+_OWN_STORE = {"endpoint": "http://objectstore:9000", "credentials": {"secretName": "objectstore"}}
+
+Typed = Callable[..., str]
 
 
 @pytest.fixture
@@ -77,6 +81,16 @@ def close_store(region: Namespace) -> None:
     region.kubectl("apply", "-f", "-", text=yaml.safe_dump(policy))
 
 
+def name_contexts(typed: Typed, **regions: Namespace) -> None:
+    """Gives the reader's kubeconfig a context for each region, as the procedures of the manual assume."""
+    cluster, user = (
+        typed(f"kubectl config view --minify -o 'jsonpath={{.contexts[0].context.{key}}}'").strip()
+        for key in ("cluster", "user")
+    )
+    for name, region in regions.items():
+        typed(f"kubectl config set-context {name} --cluster '{cluster}' --user '{user}' --namespace {region.name}")
+
+
 def wait_reason(lakebase: Lakebase, kind: str, *reasons: str) -> None:
     """Waits until a condition has one of these reasons."""
     what = f"{lakebase.namespace.name}: {kind} is {' or '.join(reasons)}"
@@ -85,7 +99,7 @@ def wait_reason(lakebase: Lakebase, kind: str, *reasons: str) -> None:
 
 @pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
 def test_standby_takes_over_from_a_region_that_is_cut_off(
-    namespace: Namespace, first_region: Namespace, tmp_path: Path
+    namespace: Namespace, first_region: Namespace, tmp_path: Path, typed: Typed
 ) -> None:
     """A client keeps the password of the east, and trusts only the company's authority."""
     authority = share_authority(tmp_path, namespace, first_region)
@@ -100,9 +114,8 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
 
     password = first_region.kubectl("get", "secret", "demo-app", "--template={{.data.password | base64decode}}")
     namespace.kubectl("create", "secret", "generic", "demo-app", f"--from-literal=password={password}")
-    store = {"endpoint": "http://objectstore:9000", "credentials": {"secretName": "objectstore"}}
     verify = {"sql": "SELECT count(*) > 10 FROM written"}
-    west = Lakebase(namespace, **_BOTH, standby={"from": _URL, **store, "verify": verify})
+    west = Lakebase(namespace, **_BOTH, standby={"from": _URL, **_OWN_STORE, "verify": verify})
     wait_reason(west, "Streaming", "StreamCurrent")
     assert re.search(r"is a standby.*was \d+\.\d s behind", said := west.command("status"), re.DOTALL), said
     verified = wait_for(
@@ -121,7 +134,8 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
     cut_ms = max(writer.acknowledged().values())
     close_store(namespace)
     wait_reason(east, "Streaming", "StreamBehind", "StreamFailing", "CommitsHeld")
-    said = west.command("promote", "--yes", seconds=300)
+    name_contexts(typed, east=first_region, west=namespace)
+    said = typed(*on_kubernetes(commands("docs/operations/lost-region.md", "Take over")))
 
     print(said)
     in_the_west = f"PGHOST=demo-rw.{namespace.name} psql -AtXc"
@@ -147,3 +161,42 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
     login = namespace.kubectl("get", "secret", "demo-app", "--template={{.data.uri | base64decode}}")
     assert client(f"psql '{login}' -AtXc 'SELECT count(*) FROM written'") == str(len(stored))
     assert logins.startswith("SameLogins"), logins
+    returned = typed(*on_kubernetes(commands("docs/operations/lost-region.md", "When the first region returns")))
+    assert re.search("A standby has taken over, so.*written", returned, re.DOTALL), returned
+
+
+@pytest.mark.promise("The commands of the manual work as they are written")
+def test_planned_move_and_the_way_back_lose_nothing(
+    namespace: Namespace, first_region: Namespace, tmp_path: Path, typed: Typed
+) -> None:
+    """Both streams go to the store of the west, below different prefixes."""
+    share_authority(tmp_path, namespace, first_region)
+    name_contexts(typed, east=first_region, west=namespace)
+    from_afar = {"endpoint": f"http://objectstore.{namespace.name}:9000", "credentials": {"secretName": "west"}}
+    back = "s3://backups/back"
+    east = Lakebase(first_region, **_BOTH, backup=streaming_to(_URL) | {"to": {"url": _URL, **from_afar}})
+    east.wait_ready()
+    sql(east, "CREATE TABLE visits AS SELECT 'Lisbon' AS place")
+    wait_reason(east, "Streaming", "StreamCurrent")
+    standby = {"from": _URL, "prove": "never", **_OWN_STORE}
+    west = Lakebase(
+        namespace, **_BOTH, standby=standby, backup=streaming_to(back) | {"to": {"url": back, **_OWN_STORE}}
+    )
+    wait_reason(west, "Streaming", "StreamCurrent")
+
+    assert MOVED.search(said := typed(*on_kubernetes(commands("docs/operations/planned-move.md", "Move")))), said
+
+    sql(west, "INSERT INTO visits VALUES ('Porto')")
+    wait_for("the west's own stream", lambda: (it := typed_status(west)).stream and it.holds("Streaming"), 180)
+    old = first_region.get("lakebase", "demo")
+    spec = {**old["spec"], "standby": {"from": back, "prove": "never", **from_afar}}
+    new = {"apiVersion": old["apiVersion"], "kind": old["kind"], "metadata": {"name": "demo-east"}, "spec": spec}
+    (tmp_path / "east-2.yaml").write_text(yaml.safe_dump(new))
+
+    said = "\n".join(map(typed, on_kubernetes(commands("docs/operations/way-back.md", "Return"))))
+
+    assert MOVED.search(said), said
+    assert "new password" not in said
+    assert "Lisbon,Porto" in typed(
+        "kubectl lakebase psql demo-east -- -Atc \"SELECT string_agg(place, ',' ORDER BY place) FROM visits\""
+    )

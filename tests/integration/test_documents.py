@@ -13,8 +13,9 @@ import pytest
 import yaml
 
 from lakebase_operator.platform.local.directory import is_free
-from lakebase_testing.documents import TOP, blocks, commands, furnish
+from lakebase_testing.documents import TOP, blocks, commands, furnish, on_one_machine
 from lakebase_testing.environment import as_ordinary_user, environment, give_to_postgres, scratch
+from lakebase_testing.faults import SmallDisk
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.majors import upgradable_environment
 from lakebase_testing.migration import source
@@ -111,6 +112,31 @@ psql "$(lakebase-operator local dsn)" -c 'DELETE FROM visits' -c 'TABLE visits'
     # After the failover, in the branch, and after the restore.
     assert first.count(" Lisbon\n(1 row)") == 3
     assert " Lisbon\n(1 row)" in found
+
+
+@pytest.mark.soak
+@pytest.mark.promise("The commands of the manual work as they are written")
+def test_a_full_disk(place: Path) -> None:
+    """The steps of docs/operations/full-disk.md end the outage, and no row is lost."""
+    look, measure, make_space, check = on_one_machine(commands("docs/operations/full-disk.md", "On one machine"))
+    with SmallDisk(place / "disk", 1200) as disk:
+        script = f"""
+set -e
+cd {disk.mount_point}
+trap 'rm -f filler; lakebase down --delete-data' EXIT
+lakebase up
+lakebase psql -- -c "CREATE TABLE visits AS SELECT 'Lisbon' AS place"
+lakebase branch create old
+cat /dev/zero > filler || true
+lakebase psql -- -c 'SELECT count(*) FROM generate_series(1, 1000000)' || true
+{look}{measure}{make_space}{check}
+lakebase psql -- -c 'TABLE visits'
+"""
+        seen = typed(script, place, wrapper=disk.wrapper)
+
+    assert re.search("ERROR.*No space left.* 100% .*branch old is deleted\nCREATE TABLE\n.* Lisbon", seen, re.DOTALL), (
+        seen
+    )
 
 
 @pytest.mark.soak

@@ -1,6 +1,6 @@
 """The stream that a manifest declares, and a second region that takes over, with real processes. Directories are the regions.
 
-The commands of docs/guides/standby.md are run as they are written; only the paths of its buckets are replaced.
+The commands of docs/guides/standby.md and of its procedures are run as they are written; only the paths of buckets are replaced.
 """
 
 import re
@@ -18,10 +18,10 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_testing.clients import Inserters, create_table, stored_ids
-from lakebase_testing.documents import TOP, blocks, commands
+from lakebase_testing.documents import TOP, blocks, commands, on_one_machine
 from lakebase_testing.environment import scratch
 from lakebase_testing.local import LocalLakebase
-from lakebase_testing.regions import acknowledged_before, reported_moment, start_streaming, streaming_to
+from lakebase_testing.regions import MOVED, acknowledged_before, reported_moment, start_streaming, streaming_to
 from lakebase_testing.shell import typed
 from lakebase_testing.waiting import wait_for
 
@@ -34,7 +34,8 @@ class Reader:
         stack.callback(shutil.rmtree, self.place)
         names = ("east", "west", "rehearsal", "east-2")
         lakebases = [stack.enter_context(LocalLakebase(up=False, path=str(self.place / name))) for name in names]
-        for name, lakebase, block in zip(names, lakebases, blocks(TOP / "docs/guides/standby.md", "yaml"), strict=True):
+        shown = (*blocks(TOP / "docs/guides/standby.md", "yaml"), *blocks(TOP / "docs/operations/way-back.md", "yaml"))
+        for name, lakebase, block in zip(names, lakebases, shown, strict=True):
             spec = yaml.safe_load(block.replace("/srv/", f"{self.place}/"))["spec"]
             # No scheduled backup may mend what a test has broken, and verifications have tests of their own.
             quiet = {"backup": streaming_to(""), "standby": {"prove": "never"}}
@@ -44,8 +45,8 @@ class Reader:
         self.bucket = self.place / "west-bucket"
 
     def type(self, *script: str) -> str:
-        """Runs blocks of the guide; returns their output."""
-        return typed("".join(("set -e\n", *script)), self.place)
+        """Runs those blocks of the manual that are for one machine; returns their output."""
+        return typed("".join(("set -e\n", *on_one_machine([*script]))), self.place)
 
     def set_up(self) -> str:
         """Starts both sides, and makes a table that only the stream has; returns the source's connection string."""
@@ -103,18 +104,21 @@ def test_takeover_checks_first_can_be_taken_back_and_has_all_commits_up_to_the_r
         victim.write_bytes(whole[:-1])
         assert "run `revive` at the source" in west.command("promote", "--yes", check=False).stderr
         east.wait_status("the fence", lambda status: status.holds("Fenced"))
-        reader.type(*commands("docs/guides/standby.md", "Bring a sealed source back"))
+        revived = reader.type(*commands("docs/operations/lost-region.md", "If the promotion fails"))
+        assert re.search(r"revived: \S+ goes on with all its commits", revived)
 
         outdated = west.directory.secrets / "app.json"
         outdated.write_text(outdated.read_text().replace(str(conninfo_to_dict(dsn)["password"]), "outdated"))
         inserters.wait_more(50)
         killed_at = time.time()
         east.kill_everything()
-    take_over, read_lost_commits = commands("docs/guides/standby.md", "Take over")
 
-    said = reader.type(take_over)
+    said = reader.type(*commands("docs/operations/lost-region.md", "Take over"))
 
     assert "app keeps the source's password" in said
+    assert re.search(
+        r"is a standby.*later ones may be lost.*promoted: .*CREATE TABLE\n.*postgresql://", said, re.DOTALL
+    )
     complete_at, login = reported_moment(said), Passwords(west.directory.secrets).application()
     assert login is not None
     promised = acknowledged_before(inserters, complete_at)
@@ -124,7 +128,8 @@ def test_takeover_checks_first_can_be_taken_back_and_has_all_commits_up_to_the_r
     assert killed_at - complete_at < 5
 
     # Regression: only a primary could commit the end of the log, so the branch was refused.
-    assert "acknowledged" in reader.type(read_lost_commits)
+    returned = reader.type(*commands("docs/operations/lost-region.md", "When the first region returns"))
+    assert re.search("A standby has taken over, so.*acknowledged", returned, re.DOTALL)
     with psycopg.connect(east.command("dsn", "--branch", "lost").stdout.strip()) as connection:
         assert inserters.ids() <= stored_ids(connection)
     assert "has taken over" in east.command("fence", "--release", check=False).stderr
@@ -176,16 +181,18 @@ def test_rehearsal_and_planned_moves_there_and_back_under_load_lose_nothing(read
     """The first handover is cancelled once."""
     dsns = [reader.set_up()]
     reader.east.command("handover", "--yes")
-    reader.east.command("handover", "--cancel")
+    assert "the handover is cancelled" in reader.type(
+        *commands("docs/operations/planned-move.md", "Stay at the source")
+    )
     with Inserters(lambda: dsns[-1]) as inserters:
         assert "acknowledged" in reader.type(*commands("docs/guides/standby.md", "Rehearse"))
         inserters.wait_more(100)
-        assert "no commit is lost" in reader.type(*commands("docs/guides/standby.md", "Move as planned"))
+        assert MOVED.search(said := reader.type(*commands("docs/operations/planned-move.md", "Move"))), said
         dsns.append(reader.west.dsn())
         assert "has taken over" in reader.east.command("handover", "--cancel", check=False).stderr
         reader.west.wait_status("the stream", lambda status: status.holds("Streaming"), 120)
         inserters.wait_more(100)
-        assert "no commit is lost" in reader.type(*commands("docs/guides/standby.md", "The way back"))
+        assert MOVED.search(said := reader.type(*commands("docs/operations/way-back.md", "Return"))), said
     with reader.east_2.connect() as connection:
         assert inserters.ids() <= stored_ids(connection)
 
@@ -207,7 +214,7 @@ def test_recreated_standby_takes_over_from_a_lost_source_with_the_commits_before
     reader.west.up()
     victim.unlink()
 
-    said = reader.type(*commands("docs/guides/standby.md", "If an object is missing or damaged"))
+    said = reader.type(*commands("docs/operations/lost-region.md", "If the promotion is refused"))
 
     assert "this one takes its place" in said
     with reader.west.connect() as connection:

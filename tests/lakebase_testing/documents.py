@@ -79,6 +79,19 @@ def commands(document: str, heading: str = "") -> list[str]:
     ]
 
 
+def on_one_machine(steps: list[str]) -> list[str]:
+    """Returns a procedure's blocks for one machine. `status` may exit with 1 in them, since it is meant to show a problem."""
+    return [
+        re.sub(r"^lakebase status.*", r"\g<0> || true", it, flags=re.MULTILINE) for it in steps if "kubectl" not in it
+    ]
+
+
+def on_kubernetes(steps: list[str]) -> list[str]:
+    """Like `on_one_machine`, for the other blocks."""
+    status = re.compile(r"^kubectl lakebase status.*", re.MULTILINE)
+    return [status.sub(r"\g<0> || true", it) for it in steps if "kubectl" in it]
+
+
 def furnish(place: Path) -> Path:
     """Links the files of a checkout that documented commands need into a directory; returns the directory."""
     for name in ("build", "charts", "crds", "examples"):

@@ -10,6 +10,11 @@ from lakebase_testing.local import LocalLakebase
 # The wall clock may be slewed against the monotonic one while the test runs.
 CLOCK_SECONDS = 0.05
 
+MOVED = re.compile(
+    r"^writes have ended.*no commit is lost.*^promoted: .*^CREATE TABLE$.*postgresql://", re.DOTALL | re.MULTILINE
+)
+"""What the procedures for a planned move and the way back tell their reader to look for."""
+
 
 def streaming_to(url: str, **to: str) -> dict[str, object]:
     """Returns `spec.backup` with a stream, and with no backups but those that the stream needs."""

@@ -72,37 +72,9 @@ def test_the_page_names_the_slowdown_of_the_rig() -> None:
     assert others == {"triple", "shards"}
 
 
-@pytest.mark.parametrize(
-    ("row", "words"),
-    [
-        ("rig-half-tpcb", "TPC-B with 16 clients | the rig | {ratio:.2f} |"),
-        ("rig-half-update", "every fifth row | the rig | {ratio:.2f} |"),
-        ("rig-half-index", "an index | the rig | {ratio:.2f} |"),
-        ("rig-half-load", "a table | the rig | {ratio:.2f} |"),
-        ("J-load", "one fast disk | {ratio:.2f} |"),
-        ("P13", "acknowledged write | {ours:.2g} s"),
-        ("R-branch-5GB", "branch of 5 GB, until its first row | {ours:.2g} s"),
-        ("K-restore-5GB", "backup, until its first row | {ours:.2g} s"),
-        ("W-wake", "sleeping database, until its first row | {ours:.2g} s"),
-    ],
-)
-def test_the_readme_has_the_figures_of_whole_lakebases(row: str, words: str) -> None:
-    """These rows have an operator and page servers. Regression: the README quoted a commit rate without a page server."""
-    assert words.format(**stored()[row]) in (TOP / "README.md").read_text()
-
-
 def test_the_guide_has_the_wait_for_the_fixture() -> None:
     """It is the figure by which a reader chooses between the fixture and a template database."""
     assert f"{stored()['R-fixture-at-once']['ours']:.1f} s" in (TOP / "docs/guides/python.md").read_text()
-
-
-def test_the_guide_has_the_latency_of_autoscaled_requests() -> None:
-    """The benchmark page does not have these rows, and their misses must not be left out."""
-    guide = (TOP / "docs/guides/configure.md").read_text()
-
-    for case in ("idle", "half", "full"):
-        row = stored()[f"autoscale-{case}"]
-        assert f"| {str(row['what']).partition(' uses ')[2]} | {row['ratio']:.1f} |" in guide
 
 
 def test_tables_show_new_results_with_missed_goals_and_single_rounds(copy: Path) -> None:

@@ -36,10 +36,12 @@ def texts() -> list[tuple[str, str]]:
     """
     crates = [crate for crate in (TOP / "engine" / "crates").iterdir() if crate.name not in TOOLS]
     engine_help = TOP / "docs" / "reference" / "lakebase.md"
+    notes = TOP / "charts" / "lakebase-operator" / "templates" / "NOTES.txt"
     found = [
         *((path, text) for path in (TOP / "operator" / "src").rglob("*.py") for text in python_texts(path.read_text())),
         *((path, text) for it in crates for path in it.glob("src/**/*.rs") for text in rust_texts(path.read_text())),
         *((path, re.sub(r"\n\s*", " ", path.read_text())) for path in (TOP / "crds").glob("*.yaml")),
+        (notes, notes.read_text()),
         (engine_help, engine_help.read_text().partition("\n## ")[2]),
     ]
     return [(str(path.relative_to(TOP)), text) for path, text in found]
