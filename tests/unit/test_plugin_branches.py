@@ -3,10 +3,11 @@
 import json
 import os
 import shlex
+import signal
 import time
 import zipfile
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import cast
 from unittest.mock import Mock
@@ -16,7 +17,9 @@ from aiohttp import web
 
 import lakebase
 from lakebase._calls import Calls
+from lakebase._channel import Helper
 from lakebase._leftovers import Mark, delete_ended
+from lakebase._run_settings import RunSettings
 from lakebase_operator import naming
 from lakebase_operator.api.quantities import parse_duration
 from lakebase_operator.cli.person import Person
@@ -207,6 +210,26 @@ def test_branches_of_a_run_on_another_machine_go_when_its_seed_has_expired(clust
     delete_ended(calls, own, is_one_machine=False)
 
     assert [named.name for named, _ in calls.unnamed()] == ["tmp-1000000a", "tmp-1000000b", "tmp-30000000"]
+
+
+def test_the_helper_of_the_fixtures_keeps_the_cluster_of_the_runs_start(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A test of the project may point KUBECONFIG elsewhere. A helper that was killed gives a sentence, and no hang."""
+    cluster.add_branch("pr-1", READY)
+    settings = RunSettings("0" * 8, "/nonexistent", os.getpid(), False, "/", "kubernetes:shop/demo", "/", False)
+    environment = dict(os.environ)
+    monkeypatch.setenv("KUBECONFIG", "/nonexistent")
+    helper = Helper([json.dumps(asdict(settings))], environment)
+    try:
+        assert helper.call("use_calls", "find", ("pr-1",), {}).name == "pr-1"
+
+        os.kill(helper.pid, signal.SIGKILL)
+
+        with pytest.raises(lakebase.Error, match="the helper process of the fixtures has ended"):
+            helper.call("use_calls", "find", ("pr-1",), {})
+    finally:
+        helper.close()
 
 
 def test_an_extension_counts_from_now(cluster: Cluster) -> None:

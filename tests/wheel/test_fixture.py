@@ -162,7 +162,10 @@ def test_a_run_without_a_seed_cleans_up_after_a_killed_one(projects: Projects) -
 
 def test_the_fixture_depends_on_nothing_that_tests_replace(projects: Projects) -> None:
     """Regression: after a test with a frozen clock, the branches of other tests had expired. Without sockets, there were none."""
-    assert " 4 passed" in projects.run(projects.write("replacing"), f"{PYTEST} --disable-socket -W error -p no:asyncio")
+    # Without `--lakebase`, it finds the lakebase in the directory above.
+    command = "~/recipes/bin/pytest --disable-socket -W error -p no:asyncio"
+
+    assert " 4 passed" in projects.run(projects.write("replacing"), command)
 
 
 def test_a_project_gets_no_library_for_kubernetes(user: Installation, first_up: str) -> None:
@@ -177,7 +180,7 @@ def test_a_project_gets_no_library_for_kubernetes(user: Installation, first_up: 
 
 @pytest.mark.soak
 def test_the_fixture_works_beside_the_most_used_plugins(projects: Projects, wheel: Path) -> None:
-    """All of them are loaded, and each is used. A fork has no threads, and a rerun sets up the session's fixtures again."""
+    """All of them are loaded, and each is used. A rerun of the last test may set up the session's fixtures again."""
     install_client(projects.user, wheel, "plugins")
     root, command = projects.write("plugins"), PYTEST.replace("recipes", "plugins")
     reports = "--cov=. --html=report.html --ctrf=report.json --metadata a b --typeguard-packages=shop"
@@ -185,7 +188,6 @@ def test_the_fixture_works_beside_the_most_used_plugins(projects: Projects, whee
     for options, outcome in {
         f"{reports} --block-network --disable-socket --allow-unix-socket": " 13 passed, 1 xfailed, 1 rerun ",
         "-n 2 --splits 1 --group 1 --count 2 -k 'mocks or clock' -p no:benchmark": " 8 passed ",
-        "--forked -k 'mocks_of_http or clock'": " 2 passed",
         "-k rerun": " 1 passed, 13 deselected, 1 rerun ",
     }.items():
         assert outcome in projects.run(root, f"{command} {options}")

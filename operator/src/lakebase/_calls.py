@@ -32,6 +32,7 @@ from lakebase_operator.cli.verbs.undo.revert import take_back
 from lakebase_operator.naming import ANNOTATION_IDENTITY, check_cluster_name
 from lakebase_operator.platform.history.listing import Listing
 from lakebase_operator.platform.local.invocation import FROM_PYTHON
+from lakebase_operator.platform.local.known_directories import default_directory
 from lakebase_operator.postgres.login import Login
 from lakebase_operator.postgres.psql import identifier, literal
 
@@ -68,8 +69,9 @@ class Calls:
         """What branches without a name and an expiry of their own are annotated with."""
 
     @classmethod
-    def local(cls, root: Path) -> Self:
-        """Finds the lakebase of a directory."""
+    def local(cls, start: Path, directory: Path | None) -> Self:
+        """Finds the lakebase of a directory that is relative to `start`; by default the nearest one, as commands do."""
+        root = (default_directory(start) if directory is None else start / directory).absolute()
         return cls(lambda: nullcontext(LocalTarget(existing(root))), poll_seconds=0.03)
 
     @classmethod

@@ -42,7 +42,7 @@ class Helper:
         self._control, far = _socket_pair()
         with closing(far):
             try:
-                self._pid = SYSTEM.posix_spawn(
+                self.pid = SYSTEM.posix_spawn(
                     SYSTEM.python,
                     # With -P, no file in the present directory can take the place of a module.
                     [SYSTEM.python, "-P", "-m", "lakebase._helper", *arguments],
@@ -84,7 +84,7 @@ class Helper:
         with closing(self._control), suppress(OSError):
             self._control.shutdown(SYSTEM.SHUT_RDWR)
         with suppress(ChildProcessError):
-            SYSTEM.waitpid(self._pid, 0)
+            SYSTEM.waitpid(self.pid, 0)
 
 
 def send(connection: _socket.socket, kind: Kind, content: object) -> None:

@@ -27,9 +27,9 @@ class Named:
     identity: str = ""
 
 
-def local(directory: str | os.PathLike[str] = ".lakebase") -> "Lakebase":
-    """Returns the lakebase that `lakebase up` has made in a directory. Raises: Error."""
-    return Lakebase(import_calls().local(Path(directory).absolute()))
+def local(directory: str | os.PathLike[str] | None = None) -> "Lakebase":
+    """Returns the lakebase that `lakebase up` has made in a directory; by default the nearest `.lakebase`. Raises: Error."""
+    return Lakebase(import_calls().local(Path(), None if directory is None else Path(directory)))
 
 
 def kubernetes(name: str, *, namespace: str | None = None) -> "Lakebase":

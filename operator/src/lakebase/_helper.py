@@ -153,7 +153,7 @@ class Work:
     def _calls(self) -> Calls:
         where = self._settings.where
         if self._is_one_machine:
-            calls = Calls.local(self._settings.base / Path(where).expanduser())
+            calls = Calls.local(Path(self._settings.base), Path(where).expanduser() if where else None)
         else:
             namespace, _, name = where.removeprefix("kubernetes:").rpartition("/")
             calls = Calls.kubernetes(name, namespace or None)

@@ -15,7 +15,7 @@ class RunSettings:
     directory: str
     """Where pytest was started."""
     where: str
-    """The lakebase: a directory, or `kubernetes:[NAMESPACE/]NAME`."""
+    """The lakebase: a directory, or `kubernetes:[NAMESPACE/]NAME`. Empty: the nearest `.lakebase` in or above `base`."""
     base: str
     """The directory that a relative `where` starts from."""
     is_superuser_seed: bool

@@ -20,7 +20,7 @@ AroundSeed = Callable[[lakebase.Branch], AbstractContextManager[object]]
 _FIRST_SEED = pytest.StashKey[Seed | None]()
 _WHERE = (
     "the lakebase that the fixture lakebase_branch makes branches of: "
-    "a directory (.lakebase), or kubernetes:[NAMESPACE/]NAME"
+    "a directory (the nearest .lakebase), or kubernetes:[NAMESPACE/]NAME"
 )
 
 
@@ -29,7 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--lakebase", metavar="WHERE", help=f"{_WHERE}. Write --lakebase=WHERE, or pytest takes it for a test path"
     )
-    parser.addini("lakebase", _WHERE, default=".lakebase")
+    parser.addini("lakebase", _WHERE)
     parser.addini("lakebase_superuser_seed", "lakebase_seed runs as a superuser", type="bool", default=False)
 
 
