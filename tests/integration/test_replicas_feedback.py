@@ -1,5 +1,6 @@
 """Hot standby feedback: VACUUM on the primary keeps the rows that queries on replicas need, as long as these queries run."""
 
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from typing import cast
@@ -8,7 +9,7 @@ import psycopg
 import pytest
 
 from lakebase_testing.admin import Json
-from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer
+from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, number, value
 from lakebase_testing.replicas import followed
@@ -112,3 +113,18 @@ def test_without_feedback_a_query_on_a_replica_is_cancelled(shared: SharedCluste
             with pytest.raises(psycopg.Error, match="row versions that must be removed"):
                 reader.execute("select count(*) from t")
         assert primary.status()["kept_for_replicas"] == {"xmin": None, "catalog_xmin": None, "trouble": None}
+
+
+def test_a_replica_does_not_report_each_commit(shared: SharedCluster) -> None:
+    """Each report wakes its safekeeper. The last position still arrives."""
+    with shared.turn() as cluster:
+        primary, _ = _start(shared, "off")
+        source = wait_for("the follower", lambda: [one for one in cluster.safekeepers if _followers(one)])[0]
+        began, reported = time.monotonic(), set[object]()
+        with primary.connect() as connection:
+            for _ in range(30):
+                connection.execute("insert into t values (0)")
+                reported |= {follower["write_lsn"] for follower in _followers(source)}
+            assert len(reported) <= 2 + 4 * (time.monotonic() - began)
+            end = lsn_of(value(connection, "select pg_current_wal_flush_lsn()::text"))
+        wait_for("the last report", lambda: lsn_of(_only_follower(cluster)["replay_lsn"]) >= end)

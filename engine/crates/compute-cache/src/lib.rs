@@ -9,12 +9,14 @@
 //!
 //! Read in this order: `pages.rs` (the commands that the agent sends), `cold_start.rs` (a PGDATA of sparse files),
 //! `cache/mod.rs`, `cache/fills.rs`, `cache/eviction.rs`, `backpressure.rs`. `advisory.rs` and `free_space.rs` find changed files
-//! outside WAL. `hot_blocks.rs` lists what new computes fetch first.
+//! outside WAL. `hot_blocks.rs` lists what new computes fetch first. `dropped_wal.rs` and `write_behind.rs` decide what the disk
+//! gets of a load, and when.
 
 mod advisory;
 mod backpressure;
 mod cache;
 mod cold_start;
+mod dropped_wal;
 mod free_space;
 mod hot_blocks;
 mod ingest_watch;
@@ -30,6 +32,7 @@ mod start_metadata;
 #[path = "../../compute-postgres/src/symlink_trap.rs"]
 mod symlink_trap;
 mod view;
+mod write_behind;
 
 #[cfg(test)]
 use compute_postgres::{User, find_user};
@@ -42,6 +45,7 @@ pub use crate::{
         files::{available_bytes, disk_bytes},
     },
     cold_start::{ColdStartError, defer_files, draft_path, initial_block_map, write_pgdata},
+    dropped_wal::{WriteBackSetup, WriteBackThreads},
     free_space::{ChangedMap, FreeSpaceMaps},
     hot_blocks::{HOT_BLOCKS_FILE, HotBlocks},
     limits::{CacheLimits, DropWrites, Evict, LagLimits, block_map_bytes},

@@ -1,6 +1,6 @@
 //! The cache's metrics: the counters of the block map, and the lag of the page service.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use prometheus_client::{
     collector::Collector,
@@ -41,6 +41,9 @@ impl Collector for ViewCollector {
             ),
             ("block_spills", "Blocks given back that had to be copied to scratch objects", spills),
             ("block_failures", "Blocks that the page service did not give in time, or could not", counters.failures),
+            ("wal_dropped_bytes", "WAL taken out of pg_wal", self.view.dropped_wal_bytes.load(Relaxed)),
+            ("wal_fetched_bytes", "Dropped WAL fetched again for a reader", self.view.fetched_wal_bytes.load(Relaxed)),
+            ("written_behind_bytes", "Loaded pages written early", self.view.written_behind_bytes.load(Relaxed)),
         ] {
             let metric = ConstCounter::new(value);
             metric.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;

@@ -36,6 +36,12 @@ pub struct CacheView {
     working_set_bytes: Mutex<Option<u64>>,
     /// The caches, running or ended, that have objects in object storage.
     pub(crate) scratch_spaces: AtomicU64,
+    /// WAL that was taken out of its files, and that was put back.
+    pub(crate) dropped_wal_bytes: AtomicU64,
+    pub(crate) fetched_wal_bytes: AtomicU64,
+    /// The parts of files that were written to the disk early.
+    pub(crate) written_behind_bytes: AtomicU64,
+    safekeepers: Mutex<Vec<String>>,
 }
 
 impl CacheView {
@@ -47,6 +53,15 @@ impl CacheView {
     /// Sets the block map before PostgreSQL starts, and clears it after PostgreSQL has ended.
     pub fn set_blocks(&self, blocks: Option<SharedBlocks>) {
         *self.blocks.lock().unwrap_or_else(PoisonError::into_inner) = blocks;
+    }
+
+    /// Sets the append addresses from which dropped WAL is fetched, in the order in which they are asked.
+    pub fn set_safekeepers(&self, addresses: Vec<String>) {
+        *self.safekeepers.lock().unwrap_or_else(PoisonError::into_inner) = addresses;
+    }
+
+    pub(crate) fn safekeepers(&self) -> Vec<String> {
+        self.safekeepers.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// How far the page service lagged when it was last checked, and how much the writer is slowed down for it.

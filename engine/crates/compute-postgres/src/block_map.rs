@@ -158,12 +158,20 @@ pub struct Futex;
 
 /// Longest sleep on a word. A process may be killed between its change of the word and the wake, and the agent must not then
 /// sleep for ever.
-static SLEEP_MAX: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+const SLEEP_MAX: std::time::Duration = std::time::Duration::from_millis(100);
+
+impl Futex {
+    /// Sleeps while `word` is `expected`, until another thread or process wakes it, but no longer than `limit`.
+    pub fn wait_at_most(word: &AtomicU32, expected: u32, limit: std::time::Duration) {
+        let limit = libc::timespec { tv_sec: limit.as_secs() as i64, tv_nsec: limit.subsec_nanos().into() };
+        // SAFETY: the word's address and the timeout are valid during the call. Not FUTEX_PRIVATE, since another process wakes.
+        unsafe { libc::syscall(libc::SYS_futex, word.as_ptr(), libc::FUTEX_WAIT, expected, &raw const limit) };
+    }
+}
 
 impl Signals for Futex {
     fn wait(&self, word: &AtomicU32, expected: u32) {
-        // SAFETY: the word's address and the timeout are valid during the call. Not FUTEX_PRIVATE, since another process wakes.
-        unsafe { libc::syscall(libc::SYS_futex, word.as_ptr(), libc::FUTEX_WAIT, expected, &raw const SLEEP_MAX) };
+        Futex::wait_at_most(word, expected, SLEEP_MAX);
     }
 
     fn wake_all(&self, word: &AtomicU32) {

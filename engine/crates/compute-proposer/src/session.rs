@@ -33,7 +33,7 @@ use vfs_abi::Written;
 use wire::append::{FollowersReport, Message};
 
 use crate::{
-    framer::{Framer, FramerError},
+    framer::{Framer, FramerError, Unavailable},
     link::{self, Greeting, Incoming, Link},
     metrics::{MemberLabel, ProposerMetrics},
     round_times::RoundTimes,
@@ -469,7 +469,7 @@ impl Session {
     fn send_wal(&self, state: &mut State, member: MemberId, append: Append) {
         let (begin, end) = (append.begin_lsn, append.end_lsn);
         let Some(wal) = &mut state.wal else { return };
-        match wal.framer.bytes(begin, end) {
+        match wal.bytes(begin, end) {
             Ok(bytes) => {
                 if let Some(link) = state.links.get(&member) {
                     let message = Message::Proposer(ProposerMessage::Append(append), bytes);
@@ -532,6 +532,13 @@ impl Wal {
         let step = self.framer.step(written)?;
         proposer.handle_wal(self.framer.start(), step.sendable, moment);
         Ok(step.done)
+    }
+
+    /// As [`Framer::bytes`], but WAL that was dropped from its files is unavailable, too.
+    fn bytes(&mut self, begin: Lsn, end: Lsn) -> Result<&[u8], Unavailable> {
+        let dropped = &self.area.dropped_wal;
+        let read = dropped.read(&(begin.0..end.0), || self.framer.bytes(begin, end));
+        read.unwrap_or_else(|| Err(Unavailable { available_from: Lsn(dropped.missing().end).max(begin.advance(1)) }))
     }
 
     /// Ends this PostgreSQL: its further WAL is ignored, and none of its waits returns.

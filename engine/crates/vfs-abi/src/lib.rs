@@ -16,12 +16,14 @@ pub mod brake;
 pub mod budgets;
 pub mod buffer_sample;
 pub mod deferred;
+pub mod dropped_wal;
 pub mod handover;
 pub mod majors;
 pub mod slots;
 pub mod slow_disk;
 pub mod slru;
 pub mod transit;
+pub mod write_behind;
 
 use core::sync::atomic::{
     self, AtomicU8, AtomicU32, AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release, Ordering::SeqCst,
@@ -194,6 +196,8 @@ pub struct Area {
     pub answers: answers::Answers,
     pub budgets: budgets::Budgets,
     pub slow_disk: slow_disk::SlowDisk,
+    pub dropped_wal: dropped_wal::DroppedWal,
+    pub write_behind: write_behind::WriteBehind,
 }
 
 const _: () = assert!(core::mem::size_of::<Area>() <= AREA_BYTES);
@@ -412,6 +416,8 @@ mod tests {
             answers: answers::Answers::default(),
             budgets: budgets::Budgets::default(),
             slow_disk: slow_disk::SlowDisk::default(),
+            dropped_wal: dropped_wal::DroppedWal::default(),
+            write_behind: write_behind::WriteBehind::default(),
         }
     }
 
@@ -461,7 +467,9 @@ mod tests {
             (1352, offset_of!(Area, answers)),
             (3400, offset_of!(Area, budgets)),
             (3464, offset_of!(Area, slow_disk)),
-            (3488, size_of::<Area>()),
+            (3488, offset_of!(Area, dropped_wal)),
+            (3560, offset_of!(Area, write_behind)),
+            (3696, size_of::<Area>()),
         ];
         for (expected, actual) in offsets {
             assert_eq!(expected, actual);

@@ -51,7 +51,8 @@ fn table() -> Option<(&'static Server, &'static Relations, &'static DeferredFile
 /// The file behind a path that PostgreSQL itself would not use. The file may not exist, so the kernel is asked for its directory.
 fn resolve(server: &Server, directory: c_int, path: &[u8]) -> Option<FileKey> {
     let (parent, name) = path.split_at(path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1));
-    fork_file_in(0, name)?;
+    // PostgreSQL looks at a database's directory, whose name is a number too, whenever it creates a relation.
+    fork_file_in(0, name).filter(|_| directory != AT_FDCWD || database_directory(path).is_none())?;
     let mut text = [0; libc::PATH_MAX as usize];
     text[..libc::PATH_MAX as usize - 1].as_mut().write_all(if parent.is_empty() { b"." } else { parent }).ok()?;
     // SAFETY: the text ends in a zero byte.

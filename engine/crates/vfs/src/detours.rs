@@ -111,9 +111,9 @@ unsafe extern "C" fn __pread_chk(
 ) -> ssize_t {
     // SAFETY: the caller's arguments; the C library ends the process if `count` exceeds the buffer's `room`.
     unsafe {
-        match relation(fd) {
-            Some(_) if count <= room => hooks::pread(fd, buffer, count, offset),
-            _ => real::__pread_chk(fd, buffer, count, offset, room),
+        match count <= room {
+            true => hooks::pread(fd, buffer, count, offset),
+            false => real::__pread_chk(fd, buffer, count, offset, room),
         }
     }
 }

@@ -7,16 +7,16 @@
 
 use crate::{
     backend::Call,
-    bulk_writer, deferred,
+    bulk_writer, deferred, dropped_wal,
     fd_table::{self, Entry},
-    futex::{self, KeepErrno, set_errno},
+    futex::{self, set_errno},
     guard, handover, lease, mirror_session, names,
     paths::{PathKind, is_of_tablespace, is_temporary},
-    pooled, real,
+    pooled, real, receiver_replies,
     relation::{Relations, has_no_room},
     report,
     server::{self, Server},
-    slots::{self, SlotRename, Slots},
+    slots::{SlotRename, Slots},
     temporary, wal,
 };
 use core::{
@@ -45,7 +45,15 @@ pub unsafe fn opened(fd: c_int, path: *const c_char, flags: c_int) -> c_int {
     }
     // SAFETY: promised by the caller; the kernel has just read it.
     let path = unsafe { CStr::from_ptr(path) };
-    let entry = match server.classify_open(path, fd) {
+    let kind = server.classify_open(path, fd);
+    if flags & libc::O_ACCMODE == libc::O_RDONLY
+        && let Err(errno) = dropped_wal::keep_whole(server, kind)
+    {
+        // SAFETY: this descriptor was opened a moment ago, and nothing else uses it.
+        unsafe { real::close(fd) };
+        return fail(errno);
+    }
+    let entry = match kind {
         PathKind::Outside => Entry::Unknown,
         PathKind::Inside if is_temporary(path.to_bytes()) => Entry::Temporary,
         PathKind::Inside => Entry::Local,
@@ -187,7 +195,10 @@ pub unsafe extern "C" fn pread(fd: c_int, buffer: *mut c_void, count: size_t, of
             if let Some((_, relations)) = replaying() {
                 relations.note_replay();
             }
-            call()
+            match (fd_table::get(fd), server::get()) {
+                (Entry::Wal(file), Some(server)) => dropped_wal::read(server, file, offset, count as u64, call),
+                _ => call(),
+            }
         }
         Some((server, relations, file)) => {
             let is_one_block = count as u64 == BLOCK_BYTES && (offset as u64).is_multiple_of(BLOCK_BYTES);
@@ -480,24 +491,6 @@ unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
     relations.unlink(server, &key, call)
 }
 
-/// Allocates the disk space of a new WAL segment, while there is some. PostgreSQL creates segments as holes
-/// (`wal_init_zero=off`). If the disk is full when it writes WAL into one, the whole server ends (`XLogWrite`, xlog.c), while a
-/// sort that has taken all space would fail alone.
-///
-/// # Safety
-/// `path` is a C string.
-unsafe fn reserve(path: *const c_char) {
-    let _keep = KeepErrno::new();
-    // SAFETY: promised by the caller; nothing else uses the descriptor. File systems that cannot allocate leave the holes.
-    unsafe {
-        let fd = real::openat(libc::AT_FDCWD, path, libc::O_WRONLY | libc::O_CLOEXEC, 0);
-        if fd >= 0 {
-            libc::fallocate(fd, libc::FALLOC_FL_KEEP_SIZE, 0, server::file_bytes(CStr::from_ptr(path)));
-            real::close(fd);
-        }
-    }
-}
-
 /// PostgreSQL never renames a relation file, and the page service would not know the new name: refused. A WAL segment gets its
 /// name by a rename, both a new one and one that is recycled. A change of a logical slot ends with one, too.
 #[unsafe(no_mangle)]
@@ -515,15 +508,10 @@ unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     if let (Some(slots), Some(rename)) = (&server.slots, SlotRename::of(old, new)) {
         return slots.rename(server, rename, call).map_or_else(fail, |()| 0);
     }
-    match (server.classify(old), server.classify(new)) {
-        // PostgreSQL removes a segment that it cannot recycle (`RemoveXlogFile`, xlog.c).
-        (used, PathKind::WalSegment { .. }) if slots::is_being_fetched(server, used) => return fail(libc::EBUSY),
-        (PathKind::WalSegment { .. }, _) => {}
-        // SAFETY: the caller's C string.
-        (_, PathKind::WalSegment { .. }) => unsafe { reserve(from) },
-        _ => {}
+    match server.classify(new) {
+        PathKind::WalSegment { .. } => dropped_wal::install(server, old, call).unwrap_or_else(|| fail(libc::EBUSY)),
+        _ => call(),
     }
-    call()
 }
 
 /// PostgreSQL's prefetch. For local blocks the kernel's read-ahead is used.
@@ -682,6 +670,9 @@ unsafe extern "C" fn recv(fd: c_int, buffer: *mut c_void, count: size_t, flags: 
 unsafe extern "C" fn connect(fd: c_int, address: *const sockaddr, length: socklen_t) -> c_int {
     if server::get().is_some() && fd_table::get(fd) == Entry::Unknown {
         fd_table::set(fd, Entry::Outbound);
+    }
+    if server::get().is_some_and(Server::is_wal_receiver) {
+        receiver_replies::thin_out();
     }
     // SAFETY: the caller's arguments.
     unsafe { real::connect(fd, address, length) }

@@ -17,6 +17,7 @@
 //! (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `pooled.rs` (the settings of the pooler's clients),
 //! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `sequences.rs` (a clean stop),
 //! `skipped_replay.rs` and `free_space.rs` (replicas), `init_forks.rs` (unlogged indexes), `slow_disk.rs` (dropped writes),
+//! `dropped_wal.rs` (WAL that is not on the disk), `receiver_replies.rs` (fewer messages of a replica),
 //! `custom_wal.rs` (WAL of extensions), `wal_budget.rs` and `temporary.rs` (the budgets of the disk), `trust.rs` (start).
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(dead_code, reason = "hooks and constructor would replace the test program's own system calls"))]
@@ -30,6 +31,7 @@ mod deferred;
 mod detail;
 #[cfg(not(test))]
 mod detours;
+mod dropped_wal;
 pub mod fd_table;
 mod free_space;
 pub mod futex;
@@ -51,6 +53,7 @@ pub mod paths;
 mod pooled;
 mod program_memory;
 mod real;
+mod receiver_replies;
 pub mod relation;
 pub mod report;
 mod running_transactions;
@@ -95,6 +98,8 @@ extern "C" fn start(argument_count: core::ffi::c_int, arguments: *const *mut cor
             slru::prepare();
             mirror_session::prepare();
             custom_wal::prepare();
+            dropped_wal::prepare();
+            receiver_replies::prepare();
             server::set(server);
         }
         Err(refusal) => report::refuse(format_args!("{refusal}; PostgreSQL is not started")),

@@ -27,6 +27,7 @@ use vfs_abi::{
     deferred::DeferredFiles,
     slow_disk::Relief,
     transit::{PageBytes, Transit},
+    write_behind::Runs,
 };
 
 /// `FirstNormalObjectId` (transam.h): files with lower numbers belong to catalogs.
@@ -50,6 +51,8 @@ thread_local! {
     static FULL_SINCE: Cell<Option<(u32, Instant)>> = const { Cell::new(None) };
     /// The relation that this process has created last, and the bytes of WAL that the process had inserted by then.
     static CREATED: Cell<Option<(FileRef, u64)>> = const { Cell::new(None) };
+    /// The ascending writes of this process.
+    static RUNS: Cell<Runs> = const { Cell::new(Runs::NONE) };
 }
 
 /// What a server needs for relation files.
@@ -479,6 +482,10 @@ impl Relations {
             };
             self.map.finish_write(file, block, outcome, &signals);
         }
+        // Zeros that extend a file have no LSN, and will be overwritten soon.
+        if bytes_at.is_some_and(|bytes_at| whole && !self.is_unlogged(bytes_at, range.first, 0)) {
+            write_behind(server, range);
+        }
         self.evict_if_always(server, fd, range);
         result
     }
@@ -651,6 +658,16 @@ impl Relations {
             }
         }
     }
+}
+
+/// Asks the agent to write blocks to the disk, if these continue a load.
+fn write_behind(server: &Server, Range { file, first, end }: Range) {
+    let mut runs = RUNS.replace(Runs::NONE);
+    if let Some(blocks) = runs.note(file.slot, first..end) {
+        server.area.write_behind.report(file.slot, &blocks);
+        futex::wake_all(&server.area.write_behind.futex);
+    }
+    RUNS.set(runs);
 }
 
 /// Whether a write failed because the disk is full, or the user's quota of it.

@@ -6,10 +6,10 @@
 #![allow(unsafe_code, reason = "implements C streams with callbacks")]
 
 use crate::{
-    deferred,
+    deferred, dropped_wal,
     fd_table::{self, Entry},
     futex::set_errno,
-    guard, hooks, names, real,
+    guard, hooks, names, real, server,
 };
 use core::{
     ffi::{CStr, c_char, c_int, c_void},
@@ -107,7 +107,11 @@ unsafe extern "C" fn fopen(path: *const c_char, mode: *const c_char) -> *mut FIL
         let writes = writes(mode);
         let flags = if writes { libc::O_TRUNC } else { libc::O_RDONLY };
         let unmade = deferred::prepare(libc::AT_FDCWD, path, Need::Contents).err();
-        if let Some(errno) = unmade.or_else(|| guard::refusal(libc::AT_FDCWD, path, flags)) {
+        let incomplete = || {
+            let server = server::get().filter(|_| !path.is_null())?;
+            dropped_wal::keep_whole(server, server.classify(CStr::from_ptr(path))).err()
+        };
+        if let Some(errno) = unmade.or_else(|| guard::refusal(libc::AT_FDCWD, path, flags)).or_else(incomplete) {
             set_errno(errno);
             return null_mut();
         }

@@ -1,6 +1,7 @@
 //! Publishes PostgreSQL's WAL writes, and lets a flush return once the agent has settled them.
 
 use crate::{
+    dropped_wal,
     fd_table::WalFile,
     futex::{self, KeepErrno, Wait},
     report,
@@ -76,10 +77,12 @@ pub fn published(server: &Server, file: WalFile, end_offset: u64) {
     if server.area.is_writer() && !server.enable_fsync.load(Relaxed) {
         report::refuse(format_args!("fsync is off: commits would not wait for the safekeepers"));
     }
+    let before_lsn = server.area.written_lsn.load(Relaxed);
     if server.area.publish_write(file.timeline, file.start_lsn + end_offset) {
         server.area.rung_at_ns.store(futex::boottime_ns(), Relaxed);
         server.ring();
     }
+    dropped_wal::note_write(server, before_lsn, file.start_lsn + end_offset);
     if file.synchronous {
         flush(server, file);
     }

@@ -34,7 +34,7 @@ pub(super) async fn compare_wal(session: Rc<Session>, ballot: Ballot, from: Lsn,
             let configuration = state.proposer.configuration().clone();
             let donor = donors.choose(state.proposer.members().map(|(member, follows, _)| (member, follows)));
             let wal = state.wal.as_mut().filter(|wal| !wal.broken && until <= wal.framer.sendable());
-            (wal.and_then(|wal| wal.framer.bytes(at, end).ok().map(<[u8]>::to_vec)), configuration, donor)
+            (wal.and_then(|wal| wal.bytes(at, end).ok().map(<[u8]>::to_vec)), configuration, donor)
         };
         let Some(written) = written else { break false };
         let Some(donor) = configuration.all_members().find(|member| Some(member.member) == donor) else {

@@ -63,6 +63,7 @@ impl Agent {
                     known.safekeepers = found.safekeepers;
                 }
                 known.postgres.reloadable = found.postgres.reloadable;
+                self.publish_safekeepers();
             }
             // The file may be half written, or made for a newer program: the next check or the next start says more.
             Err(error) => tracing::info!(%error, "safekeepers and settings stay those that are known"),

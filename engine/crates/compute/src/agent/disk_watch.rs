@@ -1,4 +1,5 @@
-//! A thread that measures the disk while PostgreSQL runs, and tells the library how far WAL and temporary files may grow.
+//! A thread that measures the disk while PostgreSQL runs, and tells the library how far WAL and temporary files may grow. Also
+//! starts the threads that spare the disk.
 
 use std::{
     fs, io,
@@ -11,10 +12,11 @@ use std::{
     time::Duration,
 };
 
-use compute_cache::available_bytes;
+use compute_cache::{WriteBackSetup, WriteBackThreads, available_bytes};
 use compute_postgres::SharedArea;
 use pgformat::ControlFile;
 
+use super::{Agent, Prepared};
 use crate::disk_budgets::{DiskBudgets, Usage};
 
 /// Pause between two looks while a process may be waiting for the limits, and at other times.
@@ -24,6 +26,29 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Ends the thread when it is dropped.
 pub(super) struct DiskWatch {
     _running: Sender<()>,
+}
+
+impl Agent {
+    /// Starts the threads that drop WAL and write loaded pages, if PGDATA is only a cache.
+    pub(super) fn spare_disk(&self, prepared: &Prepared, area: &SharedArea) -> io::Result<Option<WriteBackThreads>> {
+        let Some((blocks, _)) = &prepared.cache else { return Ok(None) };
+        self.publish_safekeepers();
+        let setup = WriteBackSetup {
+            area: area.clone(),
+            blocks: blocks.clone(),
+            pgdata: self.data_dir.pgdata(),
+            user: self.settings.user.clone(),
+            proposer: self.status.proposer().clone(),
+            view: self.status.cache().clone(),
+            greeting: self.greeting(),
+        };
+        setup.start().map(Some)
+    }
+
+    /// Tells those threads where WAL can be fetched again.
+    pub(super) fn publish_safekeepers(&self) {
+        self.status.cache().set_safekeepers(self.holders_first(&[]).map(|one| one.append.to_string()).collect());
+    }
 }
 
 impl DiskWatch {

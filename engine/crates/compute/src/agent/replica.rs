@@ -305,6 +305,7 @@ impl Agent {
         *self.metrics.area.lock().unwrap_or_else(PoisonError::into_inner) = Some(area.clone());
         let launch = self.launch(Ballot::default(), &[], &prepared, &area)?;
         self.serve_blocks(&prepared, &area)?;
+        let _threads = self.spare_disk(&prepared, &area)?;
         let _watch = DiskWatch::start(self.settings.budgets, self.data_dir.pgdata(), area.clone())?;
         self.runs += 1;
         let run = self.runs;

@@ -55,6 +55,7 @@ impl Agent {
         let kill_switch: KillSlot = Arc::new(Mutex::new(None));
         let launch = self.launch(elected.ballot, &elected.holders, &prepared, &area)?;
         self.serve_blocks(&prepared, &area)?;
+        let _threads = self.spare_disk(&prepared, &area)?;
         let _watch = DiskWatch::start(self.settings.budgets, pgdata.clone(), area.clone())?;
         let _fetch = prepared.slot_wal.take().map(|wal| wal.start(area.clone())).transpose()?;
         self.proposer.send(SessionCommand::Attach(Attachment {

@@ -28,6 +28,7 @@
 #include "postmaster/bgwriter.h"
 #include "postmaster/interrupt.h"
 #include "replication/slot.h"
+#include "replication/walreceiver.h"
 #include "replication/walsender_private.h"
 #include "storage/buf_internals.h"
 #include "storage/ipc.h"
@@ -52,6 +53,12 @@ typedef struct ClientSocket ClientSocket;
 #define BY_MAJOR(in_17, in_18) (OUR_MAJOR == 17 ? (in_17) : (in_18))
 
 EQUAL(PG_MAJORVERSION_NUM, OUR_MAJOR);
+
+/* vfs/src/dropped_wal.rs, receiver_replies.rs */
+IS(wal_keep_size_mb, int);
+IS(WalReceiverFunctions, WalReceiverFunctionsType *);
+AT(WalReceiverFunctionsType, walrcv_send, 11 * sizeof(void *));
+IS(WalReceiverFunctions->walrcv_send, void (*)(WalReceiverConn *, const char *, int));
 
 /* vfs/src/backend.rs, server.rs, activity.rs, trust.rs */
 EQUAL(sizeof(BackendType), 4);

@@ -1,0 +1,232 @@
+"""What a load leaves for the kernel to write: no WAL, which readers get back from the safekeepers, and few pages."""
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
+from lakebase_testing.page_service import PageServiceSettings
+from lakebase_testing.postgres import Connection, give_to_postgres, number, run_as_postgres, value
+from lakebase_testing.replicas import followed
+from lakebase_testing.shared_cluster import SharedCluster
+from lakebase_testing.waiting import hold, wait_for
+from lakebase_testing.wal import assert_files_equal, segment_files
+
+pytestmark = pytest.mark.usefixtures("on_disk")
+
+_MIB = 1 << 20
+_PAGE_BYTES = 8192
+# The agent hears of the safekeepers' positions five times a second.
+_NEWS_SECONDS = 0.3
+_SETTINGS = {"checkpoint_timeout": "1h", "autovacuum": "off", "shared_buffers": "4MB"}
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """Safekeepers that keep the WAL since the last checkpoint."""
+    with closing(SharedCluster(PageServiceSettings(shards=1, freeze_interval="1s"), _SETTINGS, members=3)) as cluster:
+        yield cluster
+
+
+def position(connection: Connection) -> int:
+    """The end of the flushed WAL."""
+    return lsn_of(value(connection, "select pg_current_wal_flush_lsn()::text"))
+
+
+def write_burst(connection: Connection) -> None:
+    """Writes 64 messages of 4 KiB, and skips the rest of their segment, which costs far less than to fill it."""
+    connection.execute("select pg_logical_emit_message(true, 'burst', repeat('x', 4096)) from generate_series(1, 64)")
+    connection.execute("select pg_switch_wal()")
+    connection.execute("select pg_logical_emit_message(true, 'end', '')")
+
+
+def is_hole(cluster: LocalCluster, compute: Writer, start: int) -> bool:
+    """Whether the second page of the segment that begins here is missing in its newest file."""
+    (file,) = (it for it in segment_files(compute.pgdata / "pg_wal", cluster.segment_bytes) if it.start == start)
+    with file.path.open("rb") as opened:
+        return not any(os.pread(opened.fileno(), _PAGE_BYTES, _PAGE_BYTES))
+
+
+def dropped_segment(cluster: LocalCluster, *computes: Writer, writer: Writer | None = None) -> int:
+    """Writes bursts until these computes have dropped a segment that has one. Returns its start.
+
+    writer: the primary, if it is not the first of them.
+    """
+    primary, starts = writer or computes[0], list[int]()
+
+    def dropped() -> int | None:
+        write_burst(connection)
+        starts.append(position(connection) // cluster.segment_bytes * cluster.segment_bytes)
+        followed(primary, *(one for one in computes if one is not primary))
+        hold(_NEWS_SECONDS)
+        return next((at for at in starts[:-1] if all(is_hole(cluster, one, at) for one in computes)), None)
+
+    with primary.connect() as connection:
+        return wait_for("a dropped segment", dropped)
+
+
+def assert_keeps_wal(cluster: LocalCluster, primary: Writer) -> None:
+    """Writes bursts that would make it drop a segment."""
+    with primary.connect() as connection:
+        write_burst(connection)
+        hold(_NEWS_SECONDS)
+        start = position(connection) // cluster.segment_bytes * cluster.segment_bytes
+        write_burst(connection)
+        hold(2 * _NEWS_SECONDS)
+    assert not is_hole(cluster, primary, start)
+
+
+def count_messages(connection: Connection, start: int) -> int:
+    """The messages of a burst that pg_walinspect finds in the first MiB of a segment."""
+    records = f"pg_get_wal_records_info('0/0'::pg_lsn + {start}, '0/0'::pg_lsn + {start + _MIB})"
+    return number(connection, f"select count(*) from {records} where description like '%burst%'")
+
+
+def bytes_for_the_disk(compute: Writer) -> int:
+    """The bytes that the agent and PostgreSQL have made dirty, without those that were discarded before they were written."""
+    found = 0
+    for pid in (compute.process.pid, *compute.postgres_pids()):
+        counts = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+        found += int(counts["write_bytes"]) - int(counts["cancelled_write_bytes"])
+    return found
+
+
+@pytest.mark.promise("WAL that a compute has dropped is read as it was written, or the read fails")
+def test_readers_get_dropped_wal_back(shared: SharedCluster) -> None:
+    """Each reader is the first on its compute, since nothing is dropped after it."""
+    with shared.turn() as cluster:
+        primary = shared.cold_start()
+        with primary.connect() as connection:
+            connection.execute("create extension pg_walinspect; checkpoint")
+        replica = shared.start_replica()
+        start = dropped_segment(cluster, primary, replica)
+        name = f"'pg_wal/' || pg_walfile_name('0/1'::pg_lsn + {start})"
+
+        with primary.connect() as connection:
+            page = f"pg_read_binary_file({name}, {_PAGE_BYTES}, {_PAGE_BYTES})"
+            assert number(connection, f"select position('xxxx' in {page})") > 0
+            end = position(connection)
+        with replica.connect() as connection:
+            assert count_messages(connection, start) == 64
+
+        for compute in (primary, replica):
+            assert_files_equal(cluster, compute.pgdata / "pg_wal", start, end, whole=True)
+
+
+@pytest.mark.promise("WAL that a compute has dropped is read as it was written, or the read fails")
+def test_a_wal_sender_gets_what_was_dropped_before_a_promotion(shared: SharedCluster) -> None:
+    """The promotion needs none of it. Where a punch is free, it copies the last segment with its holes."""
+    with shared.turn() as cluster:
+        primary = shared.primary()
+        replica = shared.start_replica()
+        dropped_segment(cluster, replica, writer=primary)
+        with primary.connect() as connection:
+            for _ in range(3):
+                connection.execute("select pg_logical_emit_message(true, 'large', repeat('x', 4 << 20))")
+                followed(primary, replica)
+                hold(_NEWS_SECONDS)
+            start = position(connection) // cluster.segment_bytes * cluster.segment_bytes
+        directory = cluster.directory / "received"
+        directory.mkdir()
+        give_to_postgres(directory)
+        primary.process.kill()
+
+        cluster.promote(replica, predecessor_ended=True)
+        replica.wait_role("primary")
+
+        assert (replica.status()["recovery"], replica.figure("wal_fetched_bytes_total")) == ("promotion", 0)
+        with replica.connect() as connection:
+            connection.execute("select pg_logical_emit_message(true, 'end', '')")
+            end, last = (position(connection), value(connection, "select (pg_current_wal_flush_lsn() - 1)::text"))
+        run_as_postgres("pg_receivewal", "-d", replica.dsn(), "-D", str(directory), "-n", "--no-sync", f"-E{last}")
+        assert_files_equal(cluster, directory, start, end, whole=True)
+
+
+def test_a_load_leaves_neither_its_wal_nor_its_pages_to_the_kernel(shared: SharedCluster) -> None:
+    """The table has 48 MB, and its WAL as much. The first segment of a start stays, and the last one may."""
+    with shared.turn() as cluster:
+        primary = shared.cold_start()
+        with primary.connect() as connection:
+            connection.execute("create table loaded (line text); select pg_switch_wal()")
+            dropped_segment(cluster, primary)
+            before = bytes_for_the_disk(primary)
+
+            connection.execute("insert into loaded select repeat('x', 1900) from generate_series(1, 4 * 6000)")
+
+            dropped_segment(cluster, primary)
+            wait_for("less than the pages and one segment", lambda: bytes_for_the_disk(primary) - before < 68 * _MIB)
+            wait_for("written pages", lambda: primary.figure("written_behind_bytes_total") >= 36 * _MIB)
+
+
+def test_wal_stays_while_a_safekeeper_lacks_it(shared: SharedCluster) -> None:
+    """The primary sends it when the safekeeper is back."""
+    with shared.turn() as cluster:
+        cluster.expect_log("WARN")
+        primary = shared.primary()
+        dropped_segment(cluster, primary)
+
+        cluster.safekeepers[2].kill()
+        with primary.connect() as connection:
+            write_burst(connection)
+            start = position(connection) // cluster.segment_bytes * cluster.segment_bytes
+        assert_keeps_wal(cluster, primary)
+        cluster.safekeepers[2].start()
+
+        wait_for("the WAL to go", lambda: is_hole(cluster, primary, start))
+
+
+def test_a_new_slot_gets_its_wal_back_and_keeps_it(shared: SharedCluster) -> None:
+    """A physical slot begins at the last checkpoint. Safekeepers do not know it, and would remove its WAL after the next one."""
+    with shared.turn() as cluster:
+        primary = shared.cold_start()
+        with primary.connect() as connection:
+            connection.execute("checkpoint")
+            start = dropped_segment(cluster, primary)
+
+            connection.execute("select pg_create_physical_replication_slot('late', true, true)")
+            write_burst(connection)
+
+            wait_for("the slot's WAL", lambda: not is_hole(cluster, primary, start))
+            assert_keeps_wal(cluster, primary)
+
+
+@pytest.mark.parametrize("setting", [{"wal_keep_size": "64MB"}, {"max_prepared_transactions": "1"}], ids=str)
+def test_settings_that_need_local_wal_keep_it(shared: SharedCluster, setting: dict[str, str]) -> None:
+    """A prepared transaction is read from WAL."""
+    with shared.turn() as cluster:
+        assert_keeps_wal(cluster, shared.cold_start(setting))
+
+
+@pytest.mark.promise("WAL that a compute has dropped is read as it was written, or the read fails")
+def test_a_reader_fails_if_no_safekeeper_gives_the_wal(shared: SharedCluster) -> None:
+    """First they are away, and then they have removed it: a replica keeps its segments until its own next restartpoint."""
+    with shared.turn() as cluster:
+        cluster.expect_log("WARN")
+        primary = shared.primary()
+        with primary.connect() as connection:
+            connection.execute("create extension pg_walinspect; checkpoint")
+        replica = shared.start_replica()
+        start = dropped_segment(cluster, replica, writer=primary)
+        with primary.connect() as writing, replica.connect() as reading:
+            write_burst(writing)
+            writing.execute("checkpoint")
+            write_burst(writing)
+            wait_for("the removal", lambda: min(cluster.positions("oldest_lsn")) > start)
+
+            for safekeeper in cluster.safekeepers:
+                safekeeper.kill()
+            reading.execute("set statement_timeout = '300ms'")
+            with pytest.raises(psycopg.Error) as waited:
+                count_messages(reading, start)
+            for safekeeper in cluster.safekeepers:
+                safekeeper.start()
+            reading.execute("reset statement_timeout")
+            with pytest.raises(psycopg.errors.UndefinedFile) as refused:
+                count_messages(reading, start)
+
+        assert "still being fetched from the safekeepers" in str(waited.value.diag.message_detail)
+        assert "safekeepers, which no longer have it" in str(refused.value.diag.message_detail)
