@@ -91,7 +91,7 @@ def rows(small: list[Revert], large: list[Revert], reads: list[float], many: Rev
 
 
 def load(lakebase: LocalLakebase, table: str, count: int) -> None:
-    """Creates a table as a vacuum would leave it. The customers' rows are interleaved, so each of one customer is in another block."""
+    """Creates a table as a vacuum would leave it. No block has two rows of one customer."""
     with lakebase.connect() as connection:
         with connection.transaction():
             columns = "id bigint, balance int default 0, customer int, note char(156) default 'note'"

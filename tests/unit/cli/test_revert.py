@@ -4,6 +4,7 @@ import pytest
 
 from lakebase_operator.cli.verbs.undo.effect import explained
 from lakebase_operator.cli.verbs.undo.records import Note, latest_note
+from lakebase_operator.cli.verbs.undo.review import SampleRow, sample_text
 from lakebase_operator.user_messages import CommandFailed
 
 TABLE = 16400
@@ -59,3 +60,17 @@ def test_error_of_postgresql_comes_with_the_table_and_the_next_step(error: str, 
     first, second = str(raised.value).splitlines()
     assert first == f"could not write public.t: demo: {error}"
     assert advice in second
+
+
+@pytest.mark.parametrize(
+    ("sample", "line"),
+    [
+        (SampleRow("update", {"id": "17"}, {"email": "x"}, {"email": None}), "id 17    email 'x' → NULL"),
+        (SampleRow("update", {}, {"zip": "007"}, {"zip": "\x1b[2J'"}), r"zip '007' → E'\x1b[2J'''"),
+        (SampleRow("insert", {"id": "1"}, {}, {"id": "1", "v": "a" * 50}), f"id 1    comes back: v '{'a' * 40}'…"),
+        (SampleRow("delete", {"a": "1", "b": "x"}, {"a": "1", "b": "x"}, {}), "a 1, b 'x'    is removed"),
+    ],
+)
+def test_sample_row_is_one_short_line_that_no_terminal_acts_on(sample: SampleRow, line: str) -> None:
+    """The values are users' data."""
+    assert sample_text(sample) == line

@@ -93,7 +93,13 @@ class KubernetesBranches:
         changes: Object = {"spec": {"expiresAfter": expires_after_ms and format_duration(expires_after_ms)}}
         # The API server refuses a patch with another UID than the resource's.
         changes["metadata"] = {"uid": self._uids[name]}
-        self._session.wait(self._api.merge(BRANCH, self._namespace, name, changes))
+        try:
+            self._session.wait(self._api.merge(BRANCH, self._namespace, name, changes))
+        except ApiFailed as error:
+            # A preview of `revert` goes on without this permission.
+            if error.status == HTTPStatus.FORBIDDEN:
+                raise CommandFailed(str(error)) from error
+            raise
 
     def mark_deleted(self, name: str) -> None:
         self._session.wait(self._api.delete(BRANCH, self._namespace, name, self._uids[name]))

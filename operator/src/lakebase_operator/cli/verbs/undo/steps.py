@@ -167,9 +167,8 @@ def create_images(live: Session) -> None:
 def fetch_rows(live: Session, steps: Steps, olds: Rows, news: Rows, show: Callable[[str], None] | None = None) -> None:
     """Copies the rows that shall come back into `olds`, and those that shall give way into `news`. show: gets the progress."""
     create_images(live)
-    for rows, table, side in ((olds, "pg_temp.olds", "earlier"), (news, "pg_temp.news", "wrong")):
-        counting = show and (lambda count, side=side: show(f"{count:,} {side} rows"))
-        copy_rows(rows.session, rows.query, live, table, counting)
+    copy_rows(olds.session, olds.query, live, "pg_temp.olds", show and (lambda count: show(f"{count:,} earlier rows")))
+    copy_rows(news.session, news.query, live, "pg_temp.news", show and (lambda count: show(f"{count:,} wrong rows")))
 
 
 def note_writers(live: Session, steps: Steps) -> None:
