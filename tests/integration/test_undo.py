@@ -3,8 +3,10 @@
 import json
 import re
 from collections.abc import Iterator
+from dataclasses import astuple
 from typing import Any
 
+import psycopg
 import pytest
 from psycopg import Connection
 
@@ -677,6 +679,50 @@ def test_revert_finds_the_blocks_of_an_unvacuumed_table_in_the_wal(lakebase: Loc
     assert blocks == {number(app, "SELECT pg_relation_filenode('wide')"): {7, 700, 1400}}
     assert "WAL" not in errors
     assert rows(app, "TABLE wide ORDER BY id") == present
+
+
+def test_customer_goes_back_on_a_branch_by_indexes_and_as_the_owner(lakebase: LocalLakebase, app: Connection) -> None:
+    """The moment is in the parent's history. Since then, a table was renamed, a row changed hands, and partitions were merged."""
+    commit(
+        app,
+        GUARD,
+        "CREATE TABLE big (id int PRIMARY KEY, tenant_id int, n int); CREATE INDEX ON big (tenant_id, (n + guard()))",
+        "CREATE TABLE parts (id int PRIMARY KEY, big int REFERENCES big); CREATE INDEX ON parts (big)",
+        "INSERT INTO big SELECT n, n / 10, 0 FROM generate_series(1, 5000) n; INSERT INTO parts SELECT id, id FROM big",
+        "CREATE TABLE logs (tenant_id int) PARTITION BY LIST (tenant_id); CREATE TABLE old PARTITION OF logs FOR VALUES IN (7)",
+        "INSERT INTO logs VALUES (7); ANALYZE big, parts",
+        "ALTER TABLE big ENABLE ROW LEVEL SECURITY; CREATE POLICY nobody ON big USING (false)",
+    )
+    expected = rows(app, "SELECT * FROM big JOIN parts ON big = big.id ORDER BY 1")
+    xid = commit(app, "DELETE FROM parts WHERE big = 70; UPDATE big SET tenant_id = 8, n = 1 WHERE id = 71")
+    commit(
+        app,
+        "INSERT INTO big VALUES (0, 7); ALTER TABLE parts RENAME TO pieces; CREATE TABLE fresh AS SELECT 7 AS tenant_id",
+    )
+    commit(app, "DROP TABLE old; CREATE TABLE new PARTITION OF logs DEFAULT; INSERT INTO logs VALUES (7)")
+    scans = "SELECT sum(seq_tup_read) FROM pg_stat_user_tables WHERE relname IN ('big', 'pieces')"
+    others = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'lakebase undo'"
+
+    with (
+        api.local(stored(lakebase).directory.root).branch() as branch,
+        psycopg.connect(branch.dsn, autocommit=True) as copy,
+    ):
+        before = value(copy, scans)
+        outcome = branch.revert_rows(
+            "tenant_id = 7 + guard()", before=int(xid), with_shared=True, apply=True, skip_conflicts=True
+        )
+
+        wait_for("the command's sessions to report their statistics", lambda: not number(copy, others))
+        assert value(copy, scans) == before
+        assert rows(copy, "SELECT * FROM big JOIN pieces ON big = big.id ORDER BY 1") == expected
+        assert rows(copy, "SELECT (SELECT count(*) FROM big), * FROM logs, fresh") == [(5000, 7, 7)]
+        assert rows(copy, f"SELECT reason FROM {outcome.schema}.conflicts") == [
+            ("it may have moved here from public.old, which is no longer a partition",)
+        ]
+    assert {("public.fresh", "created since"), ("public.old", "dropped since")} <= set(
+        map(astuple, outcome.other_tables)
+    )
+    assert number(app, "SELECT count(*) FROM big") == 5001
 
 
 def spoil(connection: Connection, schema: str, *statements: str) -> str:

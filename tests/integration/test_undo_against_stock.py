@@ -6,10 +6,12 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from itertools import count
+from datetime import datetime
+from itertools import count, islice
 from pathlib import Path
 from random import Random
 from threading import Event
+from typing import cast
 
 import psycopg
 import pytest
@@ -22,7 +24,7 @@ from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.logins import Confined
 from lakebase_operator.cli.verbs.undo.revert import take_back
 from lakebase_operator.platform.local.branches import read_branch
-from lakebase_testing import drawn_histories, drawn_mistakes, mistakes
+from lakebase_testing import drawn_customers, drawn_histories, drawn_mistakes, mistakes
 from lakebase_testing.documents import TOP, blocks
 from lakebase_testing.drawn_mistakes import Draw
 from lakebase_testing.local import LocalBranch, LocalLakebase
@@ -584,6 +586,82 @@ def test_undoing_in_a_drawn_schema_leaves_what_stock_postgresql_has(
             await_contents(follower, stock, judge.contents())
 
 
+@pytest.mark.promise("One customer returns to a time, and all others keep their commits")
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 12))])
+def test_one_customer_goes_back_to_what_stock_postgresql_has(lakebase: LocalLakebase, stock: StockServer, seed: int) -> None:
+    """The other customers write until the revert has ended. Even seeds have a failover."""
+    drawn_customers.judge_customer(lakebase, stock, seed, fails_over=seed % 2 == 0)
+
+
+@pytest.mark.soak
+@pytest.mark.promise("One customer returns to a time, and all others keep their commits")
+@pytest.mark.parametrize("bug", drawn_customers.PLANTED_BUGS)
+def test_planted_bug_for_one_customer_is_noticed(
+    lakebase: LocalLakebase, stock: StockServer, monkeypatch: pytest.MonkeyPatch, bug: str
+) -> None:
+    """The judge of the test above can fail."""
+    (right, wrong), send = drawn_customers.PLANTED_BUGS[bug], Confined.send
+
+    def spoil(session: Confined, statements: str) -> None:
+        send(session, statements.replace(right, wrong))
+
+    monkeypatch.setattr(Confined, "send", spoil)
+
+    with pytest.raises(AssertionError, match=r"^the rows"):
+        drawn_customers.judge_customer(lakebase, stock, 1, fails_over=False)
+
+
+@pytest.mark.promise("One customer returns to a time, and all others keep their commits")
+def test_customer_of_pagila_goes_back_while_others_rent(lakebase: LocalLakebase, stock: StockServer) -> None:
+    """From Python, with a time. Films and addresses are shared, so they keep their changes, and the preview says so."""
+    shared = "UPDATE film SET rental_rate = 9.99; UPDATE address SET phone = '0' WHERE address_id = 7"
+    rented, has_ended = list[str](), Event()
+
+    def renting(number: int, customer: int) -> str:
+        return f"""
+            INSERT INTO rental VALUES ({number}, '2022-05-01', {number % 100 + 1}, {customer}, NULL, 1);
+            INSERT INTO payment VALUES ({number}, {customer}, 1, {number}, 2.99, '2022-05-01');
+            UPDATE rental SET rental_date = rental_date + interval '{number} s' WHERE rental_id = {number}
+        """
+
+    def rent(side: Side) -> None:
+        with side.connect() as connection:
+            while not has_ended.wait(0.1):
+                rented.append(renting(2000 + len(rented), 8 + len(rented) % 30))
+                connection.execute(rented[-1].encode())
+
+    with twins(lakebase, stock, "rentals", drawn_mistakes.pagila(Random(0)).schema) as (ours, judge):
+        with ours.connect() as connection:
+            moment = cast("datetime", value(connection, "SELECT now()"))
+        ours.run(
+            "DELETE FROM payment WHERE customer_id = 7 AND rental_id < 200",
+            "DELETE FROM rental WHERE customer_id = 7 AND rental_id < 200",
+            "UPDATE customer SET email = NULL WHERE customer_id = 7; UPDATE payment SET amount = 0 WHERE customer_id = 7",
+            renting(1000, 7),
+            shared,
+        )
+        wanted = ("--to", moment.isoformat(), "--where", "customer_id = 7", "--database=rentals")
+        with ThreadPoolExecutor() as threads:
+            renter = threads.submit(rent, ours)
+            try:
+                preview = stored(lakebase).command("revert", *wanted).stdout
+                database = api.local(lakebase.directory.root)
+                outcome = database.revert_rows("customer_id = 7", to=moment, database="rentals", apply=True)
+            finally:
+                has_ended.set()
+            renter.result()
+        judge.run(shared, *rented)
+
+        assert rented
+        assert ours.contents() == judge.contents()
+        assert (outcome.rows, outcome.conflicts) == (1 + 5 + 10 + 2, 0)
+        assert "  by the condition: public.customer, public.payment, public.rental\n" in preview
+        assert "  public.rental: 6 rows can go back" in preview
+        left_out = preview.partition("Left out:")[2].partition("These rows")[0]
+        unpartitioned = {it for it in judge.contents() if "payment" not in it} - {"public.customer", "public.rental"}
+        assert set(re.findall(r"public\.\w+", left_out)) == unpartitioned | {"public.rental_by_category"}
+
+
 @pytest.mark.promise("The commands of the manual work as they are written")
 def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_path: Path) -> None:
     """Runs every block of docs/guides/undo.md with other transaction IDs, and pastes the statements that its outputs show."""
@@ -608,6 +686,11 @@ def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_
         connection.execute("DROP DATABASE shop")
         ids["81417"] = str(value(app, "SELECT xmax::text FROM pg_database WHERE datname = 'shop'"))
         app.execute("COMMIT")
+        connection.execute("CREATE DATABASE crm OWNER app STRATEGY file_copy")
+    with in_lakebase(lakebase, "crm").connect() as connection:
+        commit(connection, drawn_customers.OF_THE_GUIDE)
+        ids["14:05"] = str(value(connection, "SELECT pg_current_wal_insert_lsn()::text"))
+        commit(connection, "UPDATE deals SET amount = 0")
     (tmp_path / ".lakebase").symlink_to(stored(lakebase).directory.root)
     guide = TOP / "docs/guides/undo.md"
     text = re.sub("|".join(ids), lambda it: ids[it[0]], "".join(blocks(guide, "")))
@@ -634,4 +717,4 @@ def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_
     assert rows(app, "SELECT id, status FROM orders WHERE note IS NOT NULL") == [(20, "paid")]
     assert number(app, "SELECT count(*) FROM invoices") == 5120
     assert rows(app, f"SELECT nspname FROM pg_namespace WHERE nspname ~ '^recovered_({'|'.join(ids.values())})$'") == []
-    in_lakebase(lakebase).run("DROP DATABASE shop")
+    in_lakebase(lakebase).run("DROP DATABASE shop", "DROP DATABASE crm")

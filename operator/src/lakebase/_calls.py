@@ -4,13 +4,13 @@ import logging
 import re
 import secrets
 import uuid
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self, TypedDict, TypeVar, Unpack
 
 from lakebase._databases import Named
 from lakebase._error import Error
@@ -26,6 +26,7 @@ from lakebase_operator.cli.verbs import branch
 from lakebase_operator.cli.verbs.branch_diff import schema_diff
 from lakebase_operator.cli.verbs.history import Wanted, read_history
 from lakebase_operator.cli.verbs.undo.choices import Choices
+from lakebase_operator.cli.verbs.undo.customer import Customer, CustomerOutcome, take_back_customer
 from lakebase_operator.cli.verbs.undo.outcome import Outcome, why_not_applied
 from lakebase_operator.cli.verbs.undo.recover import recover
 from lakebase_operator.cli.verbs.undo.revert import take_back
@@ -57,6 +58,18 @@ class _Program(Person):
         if IS_INTERRUPTED.get()():
             raise KeyboardInterrupt
         super().pause()
+
+
+class _Choices(TypedDict):
+    """The fields of `Choices`, which the caller's process need not import."""
+
+    applies: bool
+    skips_conflicts: bool
+    trusts_owners: bool
+    excepted: tuple[str, ...]
+    whole_rows: bool
+    kept_columns: tuple[str, ...]
+    seconds: float
 
 
 class Calls:
@@ -231,22 +244,35 @@ class Calls:
         wanted = Wanted(_moment("since", since), _moment("until", until), limit, table, database, typed, rows_min)
         return self._run(lambda host, person: read_history(_checked(host, it), person, wanted))
 
-    def revert(
+    def revert(self, it: Named, transactions: Sequence[str], **choices: Unpack[_Choices]) -> Outcome:
+        """As `revert`."""
+        xids = [_parsed("transaction", values.transaction, each) for each in transactions]
+        if not xids:
+            raise Error("transaction: give at least one")
+        outcome = self._run(lambda host, person: take_back(_checked(host, it), person, xids, _chosen(choices)))
+        if choices["applies"] and outcome.reverted_by is None:
+            raise Error(why_not_applied(outcome))
+        return outcome
+
+    def revert_rows(
         self,
         it: Named,
-        transaction: int,
-        applies: bool,
-        skips_conflicts: bool,
-        trusts_owners: bool,
-        excepted: tuple[str, ...],
-        timeout: float,
-    ) -> Outcome:
-        """As `revert`."""
-        xid = _parsed("transaction", values.transaction, str(transaction))
-        choices = Choices(applies, skips_conflicts, trusts_owners, excepted, seconds=timeout)
-        outcome = self._run(lambda host, person: take_back(_checked(host, it), person, [xid], choices))
-        if applies and outcome.reverted_by is None:
-            raise Error(why_not_applied(outcome))
+        conditions: tuple[str, ...],
+        to: str | datetime | None,
+        before: int | None,
+        database: str | None,
+        takes_shared: bool,
+        **choices: Unpack[_Choices],
+    ) -> CustomerOutcome:
+        """As `revert --where`."""
+        before = None if before is None else _parsed("before", values.transaction, str(before))
+        conditions = tuple(_parsed("where", str, each) for each in conditions)
+        customer = Customer(conditions, _moment("to", to), before, database, takes_shared)
+        outcome = self._run(
+            lambda host, person: take_back_customer(_checked(host, it), person, customer, _chosen(choices))
+        )
+        if choices["applies"] and outcome.reverted_by is None and outcome.tables:
+            raise Error(why_not_applied(outcome, outcome.schema))
         return outcome
 
     def recover(
@@ -311,6 +337,12 @@ def _delete(host: Target, it: Named, timeout: float) -> bool:
     host.check_running()
     host.branches.delete(it.name, timeout)
     return True
+
+
+def _chosen(choices: _Choices) -> Choices:
+    if choices["whole_rows"] and choices["kept_columns"]:
+        raise Error("whole_rows is not allowed with keep_columns")
+    return Choices(**choices)
 
 
 def _moment(argument: str, given: str | datetime | None) -> str | None:

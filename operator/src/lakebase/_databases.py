@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from lakebase._calls import Calls
+    from lakebase_operator.cli.verbs.undo.customer import CustomerOutcome
     from lakebase_operator.cli.verbs.undo.outcome import Outcome
     from lakebase_operator.platform.history.listing import Listing
 
@@ -65,7 +66,7 @@ class Database:
 
         Without a name, it gets a random one, expires after a day, and is deleted if this call fails or is interrupted.
         """
-        statements = (on_create_sql,) if isinstance(on_create_sql, str) else tuple(on_create_sql)
+        statements = _texts(on_create_sql)
         made = self._calls.create(self._named, name, at=at, lifetime=expires_after, sql=statements, timeout=timeout)
         return Branch(self._calls, made)
 
@@ -88,17 +89,66 @@ class Database:
 
     def revert(
         self,
-        transaction: int,
+        transaction: int | Sequence[int],
         *,
         apply: bool = False,
         skip_conflicts: bool = False,
         except_tables: Sequence[str] = (),
+        keep_columns: Sequence[str] = (),
+        whole_rows: bool = False,
         trust_owners: bool = False,
         timeout: float = TIMEOUT_SECONDS,
     ) -> "Outcome":
-        """Shows or takes back the rows of one transaction, as `lakebase revert` does. With `apply`, conflicts raise Error."""
-        excepted = (except_tables,) if isinstance(except_tables, str) else tuple(except_tables)
-        return self._calls.revert(self._named, transaction, apply, skip_conflicts, trust_owners, excepted, timeout)
+        """Shows or takes back one or several transactions, as `lakebase revert` does. With `apply`, conflicts raise Error."""
+        # A text is one ID, and not a sequence of digits.
+        given = [transaction] if isinstance(transaction, str) or not isinstance(transaction, Sequence) else transaction
+        return self._calls.revert(
+            self._named,
+            list(map(str, given)),
+            applies=apply,
+            skips_conflicts=skip_conflicts,
+            trusts_owners=trust_owners,
+            excepted=_texts(except_tables),
+            whole_rows=whole_rows,
+            kept_columns=_texts(keep_columns),
+            seconds=timeout,
+        )
+
+    def revert_rows(
+        self,
+        where: str | Sequence[str],
+        *,
+        to: str | datetime | None = None,
+        before: int | None = None,
+        database: str | None = None,
+        with_shared: bool = False,
+        apply: bool = False,
+        skip_conflicts: bool = False,
+        except_tables: Sequence[str] = (),
+        keep_columns: Sequence[str] = (),
+        whole_rows: bool = False,
+        trust_owners: bool = False,
+        timeout: float = TIMEOUT_SECONDS,
+    ) -> "CustomerOutcome":
+        """Shows or takes back the changes of one customer's rows since a moment, as `lakebase revert --where` does.
+
+        where: SQL, so never put untrusted text into it. With `apply`, conflicts raise Error.
+        """
+        return self._calls.revert_rows(
+            self._named,
+            _texts(where),
+            to,
+            before,
+            database,
+            with_shared,
+            applies=apply,
+            skips_conflicts=skip_conflicts,
+            trusts_owners=trust_owners,
+            excepted=_texts(except_tables),
+            whole_rows=whole_rows,
+            kept_columns=_texts(keep_columns),
+            seconds=timeout,
+        )
 
     def recover(
         self,
@@ -150,6 +200,10 @@ class Branch(Database):
     def delete(self, *, timeout: float = TIMEOUT_SECONDS) -> None:
         """Deletes it, unless it is gone already. Branches that were made of it stay."""
         self._calls.delete(self._named, timeout)
+
+
+def _texts(given: str | Sequence[str]) -> tuple[str, ...]:
+    return (given,) if isinstance(given, str) else tuple(given)
 
 
 def import_calls() -> "type[Calls]":

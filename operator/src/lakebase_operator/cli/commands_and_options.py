@@ -10,6 +10,7 @@ from click import Argument, Parameter
 
 from lakebase_operator.cli.deadline import WithoutProgress
 from lakebase_operator.cli.parsing import Program, Verb, option, value
+from lakebase_operator.cli.undo_options import revert_parameters, table_history_options
 from lakebase_operator.naming import check_cluster_name
 from lakebase_operator.platform.local.known_directories import default_directory
 
@@ -362,56 +363,17 @@ def _data(on: _Platform) -> list[Verb]:
             ),
             option("--until last", "MOMENT", "list nothing later than this moment"),
             option("--limit", "N", "list only the newest N entries (default: 50)", type=value("entries"), default=50),
-            option("--table", "TABLE", "list every transaction that changed this table, however small"),
-            option(
-                "--key",
-                "[COLUMN=]VALUE",
-                "with --table: only transactions that changed a row with this primary key, or with this value in COLUMN; "
-                "repeatable for several columns",
-                multiple=True,
-            ),
-            option(
-                "--min-rows rows_min",
-                "N",
-                "with --table: only transactions that changed at least N of its rows",
-                type=value("rows"),
-            ),
-            option(
-                "--database",
-                "NAME",
-                "the database that contains the table given with --table (default: the application's database)",
-            ),
+            *table_history_options(),
             _JSON,
         ),
         on.verb(
             "revert",
             "verbs.undo.revert:revert",
-            "Undo the row changes of one or several committed transactions, and keep all other transactions",
-            Argument(["transactions"], type=value("transaction"), nargs=-1, required=True, metavar="TRANSACTION..."),
-            option("--apply applies", "", "change the rows; without it, only show what would be undone"),
-            option(
-                "--skip-conflicts skips_conflicts",
-                "",
-                "skip the rows that conflict with later changes, and undo the others",
-            ),
-            option("--except excepted", "TABLE", "do not revert the rows of this table; repeatable", multiple=True),
-            option(
-                "--keep-column kept_columns",
-                "COLUMN",
-                "leave this column of updated rows as it is now, such as updated_at, so that it causes no conflict; repeatable",
-                multiple=True,
-            ),
-            option("--whole-rows whole_rows", "", "count a later change of any column of a row as a conflict"),
-            option("--sql prints_sql", "", "print the SQL statements of the preview, for a review"),
-            option(
-                "--trust-owners trusts_owners",
-                "",
-                "proceed even if the tables have different owners; "
-                "functions in their constraints and indexes then run with the privileges of all these owners",
-            ),
+            "Undo committed transactions, or return one customer's rows to an earlier moment; keeps all other changes",
+            *revert_parameters(_MOMENT),
             _PAST_TIMEOUT,
             _JSON,
-            exclusive=["--sql --apply", "--sql --json", "--whole-rows --keep-column"],
+            exclusive=["--sql --apply", "--sql --json", "--whole-rows --keep-column", "--to --before"],
         ),
         on.verb(
             "recover",

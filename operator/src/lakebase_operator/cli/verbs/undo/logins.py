@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.undo.application import application_settings
 from lakebase_operator.cli.verbs.undo.sessions import OWN_SETTINGS, readable
-from lakebase_operator.cli.verbs.undo.tables import oid_array
+from lakebase_operator.cli.verbs.undo.tables import HIDING_TABLES, oid_array
 from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.postgres.psql import SETTINGS, Database, Session, identifier, literal
 from lakebase_operator.postgres.scram_verifiers import new_verifier
@@ -61,6 +61,8 @@ class Confined(Session):
         self.role = role
         self.settings: dict[str, str] = {}
         """For each quoted owner, the statements that set what its own logins have."""
+        self.unconfined: Collection[str] = ()
+        """The quoted owners for which the session acts under its own name, since row security would hide rows from them."""
         self._has_greeted = True
 
     def send(self, statements: str) -> None:
@@ -102,8 +104,12 @@ def owners_session(
     *,
     fires_triggers: bool = True,
     trusts_owners: bool = False,
+    sees_all_rows: bool = False,
 ) -> Generator[Confined]:
-    """Yields a session with the rights of these quoted roles and no others, in the superuser's database."""
+    """Yields a session with the rights of these quoted roles and no others, in the superuser's database.
+
+    sees_all_rows: it also bypasses row security, if a table of these roles forces that on its owner.
+    """
     role = _new_name()
     oids = ", ".join(acting_role(f"{literal(owner)}::regrole::oid") for owner in owners)
     among = f"FROM pg_roles WHERE oid IN ({oids})"
@@ -112,9 +118,13 @@ def owners_session(
     attributes = superuser.texts(
         f"SELECT 'SUPERUSER' {among} AND rolsuper UNION SELECT 'BYPASSRLS' {among} AND rolbypassrls"
     )
+    hiding = f"SELECT DISTINCT r.oid::regrole FROM {HIDING_TABLES} AND {acting_role('r.oid')} IN ({oids})"
+    if (unconfined := superuser.texts(hiding) if sees_all_rows else []) and "BYPASSRLS" not in attributes:
+        attributes.append("BYPASSRLS")
     rights = f"{' '.join(attributes)} IN ROLE {', '.join(members_of)}"
     try:
         with _log_in(shell, superuser, role, rights, "origin" if fires_triggers else "replica") as session:
+            session.unconfined = unconfined
             for owner in owners:
                 oid = acting_role(f"{literal(owner)}::regrole::oid")
                 session.settings[owner] = application_settings(superuser, oid, trusts_owners=trusts_owners)
@@ -153,7 +163,8 @@ def reserve_branch(past: Session) -> None:
 def as_owner(session: Session, owner: str, statements: str) -> list[str]:
     """Runs statements as a quoted role with its application's settings, and returns what they print. Resets the settings."""
     settings = session.settings.get(owner, "") if isinstance(session, Confined) else ""
-    lines = session.run(f"SET ROLE {owner}; {settings}; {statements}\n; RESET ROLE")
+    role = "NONE" if isinstance(session, Confined) and owner in session.unconfined else owner
+    lines = session.run(f"SET ROLE {role}; {settings}; {statements}\n; RESET ROLE")
     session.run(_RESET)
     return lines
 

@@ -96,7 +96,7 @@ def plan_mistake(superuser: Session, findings: Findings, stage: int, choices: Ch
     present, tables = read_tables(superuser), findings.tables
     changed = ((it.name, why_not_comparable(it, present.get(it.oid), choices)) for it in tables)
     problems = [f"{name}: {why} after the transaction" for name, why in changed if why]
-    refuse([*findings.problems, *problems, *read_obstacles(superuser, [it.oid for it in tables])], subject)
+    refuse([*findings.problems, *problems, *read_obstacles(superuser, [it.oid for it in tables], choices)], subject)
     return [
         replace(
             plan_steps(superuser, it, present[it.oid], choices),
@@ -155,9 +155,7 @@ def excepted_tables(before: Session, after: Session, names: Sequence[str]) -> se
         if "." in name:
             query = f"SELECT to_regclass({literal(name)})::oid"
         if not (oids := after.texts(query) or before.texts(query)):
-            raise CommandFailed(
-                f"--except: no table {name} existed when the transaction committed: write it as SCHEMA.TABLE"
-            )
+            raise CommandFailed(f"--except: no table {name} existed at that moment: write it as SCHEMA.TABLE")
         family = f"""
             WITH RECURSIVE family (oid) AS (
               SELECT {int(oids[0])}::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = oid

@@ -40,10 +40,10 @@ def branch_for_psql(target: Target, person: Person, at: str | None, before: int 
         yield branch
 
 
-def typed_moment(target: Target, person: Person, at: str | None, before: int | None) -> str:
+def typed_moment(target: Target, person: Person, at: str | None, before: int | None, option: str = "--at") -> str:
     """Returns the moment as manifests have it. Raises: CommandFailed."""
     target.check_running()
-    return find_target(target.page_servers, person, "--at", (at or "") if before is None else before)
+    return find_target(target.page_servers, person, option, (at or "") if before is None else before)
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from lakebase_operator.cli.terminal_line import LINE
 from lakebase_operator.cli.verbs.undo import conflicts
 from lakebase_operator.cli.verbs.undo.changes import adopt_labels
 from lakebase_operator.cli.verbs.undo.choices import Choices
+from lakebase_operator.cli.verbs.undo.customer import Customer, customer_text, take_back_customer
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
 from lakebase_operator.cli.verbs.undo.logins import reserve_branch
 from lakebase_operator.cli.verbs.undo.mistakes import Findings, Mistake, plan_mistake, rows_in_branches, search_branches
@@ -48,6 +49,11 @@ def revert(
     person: Person,
     *,
     transactions: Sequence[int],
+    conditions: Sequence[str],
+    to: str | None,
+    before: int | None,
+    database: str | None,
+    takes_shared: bool,
     applies: bool,
     skips_conflicts: bool,
     trusts_owners: bool,
@@ -69,13 +75,24 @@ def revert(
         seconds=timeout,
         print_sql=_print_line if prints_sql else None,
     )
-    outcome = take_back(target, person, transactions, choices)
+    customer, command = Customer(tuple(conditions), to, before, database, takes_shared), target.command("revert")
+    if bool(transactions) == (customer != Customer(())):
+        raise CommandFailed(
+            f"give either transactions, as in `{command} 81240`, "
+            f"or a moment and a condition, as in `{command} --to 14:05 --where 'tenant_id = 7'`"
+        )
+    if transactions:
+        outcome, schema = take_back(target, person, transactions, choices), ""
+        text = outcome_text(outcome, command, applies=applies)
+    else:
+        outcome = take_back_customer(target, person, customer, choices)
+        text, schema = customer_text(outcome, command, applies=applies), outcome.schema
     if as_json:
         person.tell_json(outcome)
     else:
-        (person.remark if prints_sql else person.tell)(outcome_text(outcome, target.command("revert"), applies=applies))
-    if applies and outcome.reverted_by is None:
-        raise CommandFailed(why_not_applied(outcome))
+        (person.remark if prints_sql else person.tell)(text)
+    if applies and outcome.reverted_by is None and (transactions or outcome.tables):
+        raise CommandFailed(why_not_applied(outcome, schema))
 
 
 def take_back(target: Target, person: Person, transactions: Sequence[int], choices: Choices) -> Outcome:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import TypeVar
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.undo import conflicts, review
@@ -32,6 +33,8 @@ from lakebase_operator.cli.verbs.undo.writing import Written, carry_out, prepare
 from lakebase_operator.postgres.psql import Session
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
+
+_AnyOutcome = TypeVar("_AnyOutcome", bound=Outcome)
 
 RECOVER = "To get a copy of a table's earlier rows, use `recover --table`."
 
@@ -96,7 +99,9 @@ def open_present(
             )
     keys, trusts = read_foreign_keys(superuser, _oids(plan)), choices.trusts_owners
     owners = read_owners(superuser, {*_touched(superuser, plan, keys), *also}, trusts_owners=trusts)
-    with owners_session(shell, person, superuser, owners, fires_triggers=False, trusts_owners=trusts) as live:
+    with owners_session(
+        shell, person, superuser, owners, fires_triggers=False, trusts_owners=trusts, sees_all_rows=trusts
+    ) as live:
         # One transaction, so that nothing of an owner's code is committed before `refuse_side_effects` has seen it.
         live.run(f"BEGIN; {_SETTINGS}")
         create_traces(live)
@@ -106,12 +111,12 @@ def open_present(
         yield present
 
 
-def settle(present: Present, stages: Sequence[Stage], outcome: Outcome) -> Outcome:
+def settle(present: Present, stages: Sequence[Stage], outcome: _AnyOutcome) -> _AnyOutcome:
     """Writes the rows that have no conflict, and commits them if that is wanted. stages: the latest mistake first."""
     live, choices, plan = present.live, present.choices, [steps for stage in stages for steps in stage.plan]
     for stage in stages if choices.applies else ():
         stage.records.prepare(stage.plan)
-    _lock_tables(live, plan)
+    _lock_tables(live, plan, choices)
     keys = read_foreign_keys(live, _oids(plan))
     _check_owners(present, _touched(live, plan, keys))
     prepare_writing(live)
@@ -243,7 +248,7 @@ def _check_owners(present: Present, oids: Collection[int]) -> None:
         raise CommandFailed("another session altered a table while this command ran: run the command again")
 
 
-def _lock_tables(live: Session, plan: Sequence[Steps]) -> None:
+def _lock_tables(live: Session, plan: Sequence[Steps], choices: Choices) -> None:
     """From here on, the definitions cannot change. Raises: CommandFailed if they have since the plan was made."""
     live.run("".join(f"LOCK TABLE ONLY {steps.table.name} IN {steps.lock_mode} MODE;" for steps in plan))
     present = read_tables(live)
@@ -252,4 +257,4 @@ def _lock_tables(live: Session, plan: Sequence[Steps]) -> None:
             raise CommandFailed(
                 f"another session altered {readable(table.name)} while this command ran: run the command again"
             )
-    refuse(read_obstacles(live, _oids(plan)))
+    refuse(read_obstacles(live, _oids(plan), choices))

@@ -3,7 +3,13 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.postgres.psql import Session
+
+HIDING_TABLES = """
+pg_class c JOIN pg_roles r ON r.oid = relowner WHERE relrowsecurity AND relforcerowsecurity AND NOT rolsuper AND NOT rolbypassrls
+"""
+"""For a FROM clause: the tables `c` whose policies apply to their owner `r`, too."""
 
 # The indexes of the table `leaf` that begin with the columns of the foreign key `c`, and can compare them as the key does.
 _INDEX_ON_KEY = """
@@ -170,24 +176,31 @@ def linked_tables(keys: Sequence[ForeignKey]) -> set[int]:
     return {oid for key in keys for oid in (*key.child_tables, *key.parent_tables)}
 
 
-def read_obstacles(session: Session, oids: Sequence[int]) -> list[str]:
+def read_obstacles(session: Session, oids: Sequence[int], choices: Choices) -> list[str]:
     """Returns why rows of these tables cannot be put back exactly."""
     tables = f"ANY ({oid_array(oids)})"
-    return session.texts(f"""
+    hidden = [] if choices.trusts_owners else read_hidden(session, oids)
+    return hidden + session.texts(f"""
         SELECT format('%s: trigger %I is enabled ALWAYS or REPLICA, so it would fire again', tgrelid::regclass, tgname)
         FROM pg_trigger WHERE tgrelid = {tables} AND tgenabled IN ('A', 'R')
         UNION ALL SELECT format('%s: rule %I is enabled ALWAYS or REPLICA, so it would fire again', ev_class::regclass, rulename)
         FROM pg_rewrite WHERE ev_class = {tables} AND ev_enabled IN ('A', 'R')
-        UNION ALL SELECT format('%s: FORCE ROW LEVEL SECURITY could hide rows from the revert', c.oid::regclass)
-        FROM pg_class c JOIN pg_roles r ON r.oid = relowner
-        WHERE c.oid IN (SELECT each FROM unnest({oid_array(oids)}) AS each
-                        UNION SELECT pg_partition_ancestors(each) FROM unnest({oid_array(oids)}) AS each)
-          AND relrowsecurity AND relforcerowsecurity AND NOT rolsuper AND NOT rolbypassrls
         UNION ALL SELECT format('%s: revert cannot check the deferrable constraint %s', indrelid::regclass, indexrelid::regclass)
         FROM pg_index WHERE indrelid = {tables} AND NOT indimmediate AND (indisexclusion OR indnullsnotdistinct)
         UNION ALL SELECT format('%s: revert cannot check the foreign key %I, which has a PERIOD', conrelid::regclass, conname)
         FROM pg_constraint c
         WHERE contype = 'f' AND to_jsonb(c) ->> 'conperiod' = 'true' AND (conrelid = {tables} OR confrelid = {tables})
+    """)
+
+
+def read_hidden(session: Session, oids: Sequence[int]) -> list[str]:
+    """Returns a problem for each of these tables, and of those above them, whose owner may not see all rows."""
+    return session.texts(f"""
+        SELECT format('%s: FORCE ROW LEVEL SECURITY could hide rows from the revert, unless you add --trust-owners',
+          c.oid::regclass)
+        FROM {HIDING_TABLES} AND c.oid IN (
+          SELECT each FROM unnest({oid_array(oids)}) AS each
+          UNION SELECT pg_partition_ancestors(each) FROM unnest({oid_array(oids)}) AS each)
     """)
 
 
