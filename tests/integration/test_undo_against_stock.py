@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
-from itertools import count, islice
+from itertools import count
 from pathlib import Path
 from random import Random
 from threading import Event
@@ -588,7 +588,9 @@ def test_undoing_in_a_drawn_schema_leaves_what_stock_postgresql_has(
 
 @pytest.mark.promise("One customer returns to a time, and all others keep their commits")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 12))])
-def test_one_customer_goes_back_to_what_stock_postgresql_has(lakebase: LocalLakebase, stock: StockServer, seed: int) -> None:
+def test_one_customer_goes_back_to_what_stock_postgresql_has(
+    lakebase: LocalLakebase, stock: StockServer, seed: int
+) -> None:
     """The other customers write until the revert has ended. Even seeds have a failover."""
     drawn_customers.judge_customer(lakebase, stock, seed, fails_over=seed % 2 == 0)
 

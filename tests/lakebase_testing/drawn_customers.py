@@ -125,7 +125,9 @@ def judge_customer(lakebase: LocalLakebase, stock: StockServer, seed: int, *, fa
         with ThreadPoolExecutor() as threads:
             writers = [threads.submit(write, ours, stream) for stream in streams]
             try:
-                outcome = database.revert_rows(f"tenant_id = {customer}", to=moment, database="shared", apply=True, skip_conflicts=True)
+                outcome = database.revert_rows(
+                    f"tenant_id = {customer}", to=moment, database="shared", apply=True, skip_conflicts=True
+                )
             finally:
                 has_ended.set()
         judge.run(*earlier, *kept, *beside, *(it for writer in writers for it in writer.result()))
