@@ -6,7 +6,8 @@ cd "$(dirname "$0")"
 passed=0
 failed=0
 # Left out: bugs of the log store and of copied writers, since the exhaustive check simulates neither.
-for bug in $(sed -n 's/^ *("\([a-z-]*\)", Bug::.*/\1/p' src/planted.rs | grep -v -e remove-before-begun -e trust-copies); do
+bugs=$(sed -n 's/^ *\([A-Za-z]*\),$/\1/p' src/planted.rs | sed 's/\B[A-Z]/-&/g' | tr '[:upper:]' '[:lower:]')
+for bug in $(echo "$bugs" | grep -v -e remove-before-begun -e trust-copies); do
     if output=$(LAKEBASE_PLANTED_BUG=$bug cargo test --locked --quiet --workspace --features consensus/planted-bugs --test exhaustive -- --nocapture 2>&1); then
         echo "$output" | sed -n "s/^.*found that/$bug: found that/p"
         if echo "$output" | grep -q 'found that'; then passed=$((passed + 1)); else echo "$bug: no check looked for it"; failed=$((failed + 1)); fi
@@ -18,4 +19,4 @@ for bug in $(sed -n 's/^ *("\([a-z-]*\)", Bug::.*/\1/p' src/planted.rs | grep -v
     fi
 done
 echo "$passed passed, $failed failed"
-[ "$failed" = 0 ]
+[ "$failed" = 0 ] && [ "$passed" -gt 0 ]

@@ -14,12 +14,13 @@
 //! 2. Shared memory: `area.rs` (WAL positions and the lease), `block_map.rs` (which blocks are on the local disk),
 //!    `deferred_files.rs` (which files are).
 //! 3. Settings: `settings.rs`, `standby_settings.rs`, `program.rs`.
-//! 4. Files: `data_dir.rs`, then `recovery.rs` and `restore.rs` (PGDATA from a base backup).
+//! 4. Files: `data_dir.rs`, `restore.rs`; without page servers also `recovery.rs` and `base_copy.rs` (PGDATA from a base backup).
 //! 5. SQL: `session.rs` and `session_settings.rs`, then `local_standby.rs`, `activity.rs` and `sql_metrics.rs`.
 
 mod activity;
 mod area;
 mod base;
+pub mod base_copy;
 mod block_map;
 pub mod contained;
 mod data_dir;

@@ -1,6 +1,6 @@
 //! Plans how a writer gets a PGDATA that ends at X, the end of the log at its election.
 //!
-//! Pure; `restore.rs` carries the plan out. PGDATA is reused only if its clean stop is marked and ended exactly at X:
+//! Pure; `base_copy.rs` carries the plan out. PGDATA is reused only if its clean stop is marked and ended exactly at X:
 //! PostgreSQL's own crash recovery would replay WAL that the log does not have.
 
 use pgtypes::{FrameSummary, LogId, Lsn, PgTimeline};

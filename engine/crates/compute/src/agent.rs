@@ -37,10 +37,11 @@ use std::{
 
 use compute_cache::{ColdStartError, PagesCommand, PagesThread, SlotWal};
 use compute_postgres::{
-    Base, CleanMark, DataDir, DataDirError, Isolation, PostgresEvent, SharedBlocks, User, WriteBack, inspect_base,
+    Base, CleanMark, DataDir, DataDirError, Isolation, PostgresEvent, SharedBlocks, User, WriteBack, base_copy,
+    inspect_base,
     recovery::{BasePosition, Plan, PlanError, RecoveryInput, plan},
     remove_stale_shared_memory,
-    restore::{self, RestoreError},
+    restore::RestoreError,
 };
 use compute_proposer::{ElectedEvent, ProposerThread, SessionCommand, SessionEvent, ThreadEnded};
 use consensus::Grant;
@@ -546,7 +547,7 @@ impl Agent {
             return Ok(());
         };
         self.clean_up_shared_memory();
-        restore::restore(base_backup, base, &self.data_dir.pgdata(), user.as_ref(), &self.mailbox.interrupted)?;
+        base_copy::restore(base_backup, base, &self.data_dir.pgdata(), user.as_ref(), &self.mailbox.interrupted)?;
         self.pristine = true;
         Ok(())
     }
@@ -634,7 +635,7 @@ impl Agent {
         }
         self.pristine = false;
         if let Plan::Replay { .. } = plan {
-            restore::prepare_replay(&pgdata, &elected.timelines, self.settings.user.as_ref())?;
+            base_copy::prepare_replay(&pgdata, &elected.timelines, self.settings.user.as_ref())?;
         }
         self.status.fields().recovery = Some(match plan {
             Plan::Reuse => "reuse",

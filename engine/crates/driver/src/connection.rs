@@ -268,15 +268,6 @@ impl Connection {
         Self { reader: Reader { stream: stream.clone(), tls: tls.clone() }, writer: Writer { stream, tls } }
     }
 
-    /// Uses a connected socket of the standard library.
-    ///
-    /// # Errors
-    /// The I/O driver refuses the socket.
-    pub fn from_socket(socket: std::net::TcpStream) -> io::Result<Self> {
-        socket.set_nonblocking(false)?;
-        Self::new(TcpStream::from_std(socket)?)
-    }
-
     /// The address of the peer.
     ///
     /// # Errors

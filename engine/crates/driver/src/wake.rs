@@ -29,20 +29,6 @@ impl EventFd {
         Ok(Self(Arc::new(unsafe { OwnedFd::from_raw_fd(fd) })))
     }
 
-    /// Uses a descriptor that another process has sent.
-    ///
-    /// # Errors
-    /// The descriptor cannot be made non-blocking.
-    pub fn from_owned(fd: OwnedFd) -> io::Result<Self> {
-        // SAFETY: fcntl with these commands takes no pointers.
-        let flags = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_GETFL) };
-        // SAFETY: as above.
-        if flags < 0 || unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_SETFL, flags | libc::O_NONBLOCK) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(Self(Arc::new(fd)))
-    }
-
     /// Adds one to the counter, which wakes the waiting core.
     pub fn ring(&self) {
         let one = 1u64.to_ne_bytes();

@@ -17,7 +17,12 @@ pub struct Demand {
 
 impl Demand {
     pub fn new(tasks: Rc<Tasks>) -> Demand {
-        Demand { tasks, wanted: Cell::default(), readers_waiting: Cell::default(), base_backups_waiting: Cell::default() }
+        Demand {
+            tasks,
+            wanted: Cell::default(),
+            readers_waiting: Cell::default(),
+            base_backups_waiting: Cell::default(),
+        }
     }
 
     /// A position that a reader waits for, and since when.

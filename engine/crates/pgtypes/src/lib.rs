@@ -11,6 +11,7 @@ mod consensus_ids;
 mod ids;
 mod lsn;
 mod major;
+mod planted;
 mod summary;
 mod time;
 

@@ -31,8 +31,6 @@ pub mod page_flags {
     pub const FIRST_IS_CONTRECORD: u16 = 0x0001;
     /// The page has the long header.
     pub const LONG_HEADER: u16 = 0x0002;
-    /// Page images that start here are optional. PostgreSQL never sets it.
-    pub const BKP_REMOVABLE: u16 = 0x0004;
     /// The previous record was broken off by a crash and is not continued.
     pub const FIRST_IS_OVERWRITE_CONTRECORD: u16 = 0x0008;
     pub const ALL: u16 = 0x000F;

@@ -133,11 +133,6 @@ impl BatchFrames {
         BatchFrames { head: Some(batch), items: items.into_iter(), left, cut: None }
     }
 
-    /// Bytes of items that no frame has carried yet.
-    pub fn left_bytes(&self) -> u64 {
-        self.left
-    }
-
     /// The next frame, about 1 MiB long at most; `None` after the last one.
     ///
     /// # Errors

@@ -28,7 +28,6 @@ pub mod sqlstate {
     /// Too many slots or connections of this kind.
     pub const CONFIGURATION_LIMIT_EXCEEDED: &str = "53400";
     pub const TOO_MANY_CONNECTIONS: &str = "53300";
-    pub const DISK_FULL: &str = "53100";
     /// The slot is in use.
     pub const OBJECT_IN_USE: &str = "55006";
     /// The command is not possible in the present state.
@@ -253,11 +252,6 @@ impl Reply {
     pub fn copy_both(&mut self) -> &mut Self {
         // Text format, no columns: what `StartReplication` sends.
         self.message(b'W', |body| body.extend_from_slice(&[0, 0, 0]))
-    }
-
-    /// A message inside the copy stream.
-    pub fn copy_data(&mut self, data: &[u8]) -> &mut Self {
-        self.message(b'd', |body| body.extend_from_slice(data))
     }
 
     /// The server ends the copy stream.
