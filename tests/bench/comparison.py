@@ -100,11 +100,11 @@ class Comparison:
         pairs = [(a.p99_ms, b.p99_ms) for a, b in self._pairs(job, OURS, reference) if a.p99_ms and b.p99_ms]
         return compare(row, what, "ms", pairs, goal, "lower")
 
-    def cpu(self, job: str) -> Row:
+    def cpu(self, job: str, goal: float | None) -> Row:
         """Returns the row that compares the processor time of all servers for one transaction."""
-        what = f"{self._contenders[OURS].jobs[job].p99_of}, CPU of all servers for each"
+        what = f"{self._contenders[OURS].jobs[job].what}, CPU of all servers for each"
         pairs = [(a.cpu_ms_each, b.cpu_ms_each) for a, b in self._pairs(job, OURS, PEER)]
-        return compare(f"{self._prefix}-{job}-cpu", what, "ms", pairs, None, "lower")
+        return compare(f"{self._prefix}-{job}-cpu", what, "ms", pairs, goal, "lower")
 
     def against_released(self) -> Iterator[Row]:
         """Returns the rows that compare the checkout with `RELEASED`, if that ran."""

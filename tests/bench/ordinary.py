@@ -12,6 +12,7 @@ from bench.systems import SAFEKEEPERS, Lakebase, Peer, Shape
 from lakebase_testing.environment import Unavailable
 
 _SPARE = "one replica and one spare"
+_CPU_GOALS = {"tpcb": 1.15, "reads": 1.03}
 
 
 def measure() -> Iterator[Row]:
@@ -37,9 +38,11 @@ def measure() -> Iterator[Row]:
     found = Comparison("J", contenders, size, setting("ROUNDS", 3))
 
     for name, job in jobs.items():
-        yield found.rate(name, name, {"beside": None, "load": 0.8}.get(name, 0.9))
+        yield found.rate(name, name, None if name == "beside" else 0.9)
         if job.p99_of:
             yield found.p99(name, 1 if name == "beside" else None)
+        if name in _CPU_GOALS:
+            yield found.cpu(name, _CPU_GOALS[name])
     if _SPARE in contenders:
         yield found.rate("spare", "tpcb", 1.1, ours=_SPARE)
     what = "a safekeeper's disk bytes for each byte of WAL, sustained load"
