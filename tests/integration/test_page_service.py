@@ -69,6 +69,36 @@ def test_compaction_keeps_images_of_a_page_that_changes_all_the_time() -> None:
         assert count(writer, "select n from counter") == 8000
 
 
+def test_pages_get_an_image_only_when_they_are_read() -> None:
+    """Most pages are read from the caches of computes, and their images would triple what a page server writes."""
+    settings = PageServiceSettings(shards=1, freeze_bytes="64MiB", freeze_interval="3600s", evict="always")
+    with LocalCluster(members=1, page_service=settings) as cluster:
+        writer = cluster.start_writer({"shared_buffers": "4MB", "autovacuum": "off"})
+        (page_server,) = cluster.page_servers
+
+        def written_bytes(reason: str) -> int:
+            return page_server.figure(f'written_bytes_total{{reason="{reason}"}}')
+
+        def layers(kind: str) -> int:
+            return int(str(page_server.status()[f"{kind}_layers"]))
+
+        with writer.connect() as connection:
+            connection.execute("create table t (note char(120))")
+            for _ in range(5):
+                connection.execute("insert into t select '' from generate_series(1, 12000)")
+                cluster.wait_ingested(max(cluster.positions("commit_lsn")))
+                page_server.flush_layers()
+            wait_for("the merge of level 0", lambda: layers("level0") == 0)
+            images = layers("image")
+            assert 0 < written_bytes("level 0") <= written_bytes("frozen") * 1.1
+
+            def has_new_image() -> bool:
+                assert number(connection, "select count(*) from t") == 60_000
+                return layers("image") > images
+
+            wait_for("an image of the pages that are read", has_new_image)
+
+
 @pytest.mark.promise("No acknowledged row is lost when computes and page servers die, with their disks or without")
 @pytest.mark.parametrize("storage", [pytest.param("file", marks=pytest.mark.soak), "s3"])
 def test_a_page_server_starts_again(storage: ObjectStorage) -> None:

@@ -2,16 +2,18 @@
 //!
 //! *Level 0* are frozen layers with all keys of the shard. Compaction merges them and cuts the result at the bounds of the image
 //! layers, the *tiles*, so that the compacted delta layers of a tile (its *bands*) have the same keys. Bands lie one above the
-//! other and get smaller towards the newest. A band is merged with all newer ones before they outgrow it, so that a value is
-//! written once for each factor of [`Limits::band_ratio`] + 1 between the size of a level-0 layer and that of the image. When the
-//! bands have about as many values for each page as a read may need, or as many bytes as the image, the tile gets a new image
-//! instead. [`crate::collect`] then removes the layers that the new image hides.
+//! other. They are merged, or hidden by a new image that lets [`crate::collect`] remove them, only for one of these reasons:
+//!
+//! - The tile has more than [`Limits::bands_max`] bands.
+//! - Reads have spent as much on the bands as it costs to write them again ([`read_cost_bytes`]).
+//! - The history has ended within bands that are as large as the image.
+//! - The indexes of the shard exceed [`Limits::index_bytes_max`], and the tile has many records.
 //!
 //! Each band is an upload, however small. So a shard with many tiles *gathers* level 0 until it has [`Limits::band_bytes_min`] for
-//! each tile: it merges the newest layers into a *row* of level 0, which is cut by size only and counts as one layer.
+//! each tile: it merges the newest layers into a *row* of level 0, which is cut by size only and counts as one layer. A shard with
+//! few tiles gathers only small layers above much larger ones, so that a few commits do not make it write the end of a load again.
 //!
-//! Loads and bulk updates make *self-contained* bands ([`crate::Index::is_self_contained`]). Writing these again speeds up no read,
-//! so they are merged only when a tile has too many bands, and their values do not count towards a new image.
+//! Loads and bulk updates make *self-contained* bands ([`crate::Index::is_self_contained`]). Merging these speeds up no read.
 //!
 //! How many layers a read visits, and how often a value is written: `docs/formats/layers.md`, `tests/all/shape.rs`.
 
@@ -20,12 +22,13 @@ use alloc::{
     vec::Vec,
 };
 
-use pgtypes::Lsn;
+use pgtypes::{BranchId, Lsn};
 
 use crate::{
     filter::KeyHash,
     identity::{LayerDescription, LayerId, LayerKind, LsnRange, PieceId},
     index::Values,
+    index_size::index_bytes_of,
     key::{Key, KeyKind, KeyRange, Slru},
     map::LayerMap,
     plan::{Indexes, PlanError},
@@ -43,14 +46,24 @@ const SELF_CONTAINED_FACTOR: u64 = 2;
 /// shard has to write again.
 const GATHERED_BYTES_MAX: u64 = 1 << 30;
 
+/// Large layers of level 0 wait while they have this many times the bytes of the newer ones, and at least [`WAITING_BANDS_MIN`] times
+/// [`Limits::band_bytes_min`]: smaller ones are merged in milliseconds.
+const WAITING_FACTOR: u64 = 4;
+const WAITING_BANDS_MIN: u64 = 8;
+
+/// Compaction writes about so many bytes with the processor time in which a read gets a further block, or applies a value.
+const BLOCK_COST_BYTES: u64 = 4096;
+const VALUE_COST_BYTES: u64 = 32;
+
 /// A read within a merged layer may need this many times [`Limits::chain_max`] values. Only branches and lagging replicas read
 /// there, and an image of a hot page takes as much room as a hundred of its records.
-pub const HISTORY_CHAIN_FACTOR: u32 = 16;
+pub const HISTORY_CHAIN_FACTOR: u32 = 4;
 
 /// The limits at which compaction starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Layers of level 0 that may wait for a merge, at least 1; one more while they are gathered. A read visits all of them.
+    /// Layers of level 0 that may wait for a merge, at least 1. One more may wait while all are gathered, and as many again above
+    /// large ones. A read visits all of them.
     pub level0_max: u32,
     /// Level 0 is gathered until it has this many bytes for each tile; 0 switches that off.
     pub band_bytes_min: u64,
@@ -58,34 +71,65 @@ pub struct Limits {
     pub gathering_tiles_min: u32,
     /// Compacted delta layers above a tile's image, at least 1. A read visits all of them.
     pub bands_max: u32,
-    /// A band stays unmerged while all newer ones together have less than 1/`band_ratio` of its bytes; at least 1. A higher ratio
+    /// A merge leaves out a band if all newer ones together have less than 1/`band_ratio` of its bytes; at least 1. A higher ratio
     /// gives fewer bands, and values are written more often.
     pub band_ratio: u32,
     /// Values of one key that a read of its newest version may need from compacted layers.
     /// Where a merge finds more, it writes an image of the page.
     pub chain_max: u32,
+    /// Values in a tile's bands, for each page of its image, from which reads or the memory of indexes can call for a new image.
+    pub values_per_page_max: u32,
+    /// Memory for the indexes that reads of the newest pages need.
+    pub index_bytes_max: u64,
     /// Layers that one merge reads at a time, at most.
     pub merge_layers_max: u32,
 }
 
 impl Limits {
-    /// With these limits a read visits at most 4 + 4 + 1 layers, and one more in a shard that gathers.
+    /// With these limits a read visits at most 4 + 4 + 1 layers, one more in a shard that gathers, and four more above the end of a
+    /// load.
     pub const DEFAULT: Limits = Limits {
         level0_max: 4,
         band_bytes_min: 512 << 10,
         gathering_tiles_min: 16,
         bands_max: 4,
         band_ratio: 2,
-        chain_max: 16,
+        chain_max: 64,
+        values_per_page_max: 12,
+        index_bytes_max: 384 << 20,
         merge_layers_max: 16,
     };
+}
 
-    /// How many values per page may lie in compacted layers above an image layer before that key range gets a new image. Less
-    /// than [`Limits::chain_max`]: otherwise merges would write images of most single pages shortly before the whole range gets
-    /// one.
-    fn values_per_page_max(&self) -> u64 {
-        (u64::from(self.chain_max) * 3 / 4).max(1)
+/// What a page server knows about its layers besides their descriptions.
+#[derive(Clone, Default, Debug)]
+pub struct LayerFacts {
+    /// The shard's branch. Writing the layers of another branch again would not let them go.
+    pub branch: BranchId,
+    /// Layers that cannot be read: they are not merged, and their tile gets no image. All other tiles are still compacted.
+    pub lost: BTreeSet<LayerId>,
+    /// Layers that are known to be [so](crate::Index::is_self_contained). One that is missing here is compacted sooner.
+    pub self_contained: BTreeSet<LayerId>,
+    /// What reads have spent on each layer: the sum of [`read_cost_bytes`].
+    pub read_costs: BTreeMap<LayerId, u64>,
+}
+
+impl LayerFacts {
+    /// For a shard of `branch` whose layers were never read.
+    pub fn new(branch: BranchId) -> LayerFacts {
+        LayerFacts { branch, ..LayerFacts::default() }
     }
+
+    /// Whether reads have spent as much on `layers` as it costs to write them again, with `further_bytes`.
+    fn have_reads_paid(&self, layers: &[&LayerDescription], further_bytes: u64) -> bool {
+        let spent: u64 = layers.iter().filter_map(|layer| self.read_costs.get(&layer.id)).sum();
+        spent >= further_bytes + layers.iter().map(|layer| layer.file_bytes).sum::<u64>()
+    }
+}
+
+/// What a read spends on a layer beyond the one block of an image, as bytes that compaction could write instead.
+pub fn read_cost_bytes(further_blocks: u64, values: u64) -> u64 {
+    further_blocks * BLOCK_COST_BYTES + values * VALUE_COST_BYTES
 }
 
 /// The next task of compaction.
@@ -122,30 +166,26 @@ pub struct MergeTask {
     pub beneath: BTreeMap<Key, LayerDescription>,
     /// [`Limits::chain_max`].
     pub chain_max: u32,
-    /// The tiles that get a new image right after this merge, in order. Their pages need no images of their own at its end.
-    pub worn_tiles: Vec<KeyRange>,
 }
 
 /// Decides what to compact next. Ask again after each edit of the map.
 ///
 /// Merging the bands of a tile comes before level 0. So at most [`Limits::bands_max`] + 1 bands lie between two images, even
 /// after a backlog and for reads at old positions.
-///
-/// Layers in `lost` cannot be read: they are not merged, and their tile gets no image. All other tiles are still compacted.
-/// `self_contained` has the layers that are known to be [so](crate::Index::is_self_contained). One that it lacks is compacted sooner.
-pub fn choose(map: &LayerMap, limits: &Limits, lost: &BTreeSet<LayerId>, self_contained: &BTreeSet<LayerId>) -> Choice {
-    let tile = tile_tasks(map, limits, lost, self_contained).next();
-    tile.or_else(|| level0_task(map, limits, lost, self_contained).map(Choice::Merge)).unwrap_or(Choice::Nothing)
+pub fn choose(map: &LayerMap, limits: &Limits, facts: &LayerFacts) -> Choice {
+    let tile = tile_tasks(map, limits, facts).next();
+    tile.or_else(|| level0_task(map, limits, facts).map(Choice::Merge)).unwrap_or(Choice::Nothing)
 }
 
 /// The next task of each tile that has one, in the order in which [`choose`] takes the tiles. None depends on another.
 pub fn tile_tasks<'a>(
     map: &'a LayerMap,
     limits: &'a Limits,
-    lost: &'a BTreeSet<LayerId>,
-    self_contained: &'a BTreeSet<LayerId>,
+    facts: &'a LayerFacts,
 ) -> impl Iterator<Item = Choice> + 'a {
-    tiles(map).filter_map(|tile| tile.task(map, limits, lost, self_contained))
+    let index_bytes: u64 = map.layers_at(map.keys(), map.through()).map(index_bytes_of).sum();
+    let lacks_memory = index_bytes > limits.index_bytes_max;
+    tiles(map).filter_map(move |tile| tile.task(map, limits, facts, lacks_memory))
 }
 
 /// Estimates the bytes of the new layers: as many as the old ones have. Images that a merge inserts can make it more.
@@ -183,12 +223,7 @@ pub fn level0_height<'a>(layers: impl Iterator<Item = &'a LayerDescription>) -> 
     most
 }
 
-fn level0_task(
-    map: &LayerMap,
-    limits: &Limits,
-    lost: &BTreeSet<LayerId>,
-    self_contained: &BTreeSet<LayerId>,
-) -> Option<MergeTask> {
+fn level0_task(map: &LayerMap, limits: &Limits, facts: &LayerFacts) -> Option<MergeTask> {
     let is_level0 = |layer: &&LayerDescription| layer.kind == LayerKind::Delta && layer.level == 0;
     let mut layers: Vec<&LayerDescription> = map.layers().filter(is_level0).collect();
     layers.sort_by_key(|layer| layer.lsns);
@@ -197,9 +232,11 @@ fn level0_task(
     if level0_height(layers.iter().copied()) as u64 <= rows_max {
         return None;
     }
-    let first_lost = rows.iter().position(|row| row.0.iter().any(|layer| lost.contains(&layer.id)));
-    if first_lost.is_none() && is_gathering(map, limits, &rows) {
-        return if rows.len() as u64 > rows_max + 1 { gathering_task(map, limits, &rows) } else { None };
+    let first_lost = rows.iter().position(|row| row.0.iter().any(|layer| facts.lost.contains(&layer.id)));
+    if first_lost.is_none()
+        && let Some((gathered, gathered_max)) = gathered_rows(map, limits, facts, &rows, rows_max)
+    {
+        return if gathered.len() as u64 > gathered_max { gathering_task(map, limits, gathered) } else { None };
     }
     // Merge only the layers below a lost layer: merged layers above it would never be compacted further, and would pile up.
     rows.truncate(first_lost.unwrap_or(rows.len()));
@@ -211,17 +248,10 @@ fn level0_task(
     let (layers, lsns) = joined(&rows[..count]);
     let keys = keys.intersection(&map.keys());
     let cuts = tiles(map).map(|tile| tile.keys.begin).filter(|cut| keys.contains(*cut) && *cut > keys.begin).collect();
-    // Do not extend the newest compacted layer of a key range that is due for a new image. Such a range gets a new layer even
-    // without values, because an image is made only above two or more compacted layers.
-    let (worn, at_rest): (Vec<_>, Vec<_>) = tiles(map).partition(|tile| tile.is_worn(map, limits, self_contained));
-    let newest = at_rest.iter().filter_map(|tile| tile.bands.last().and_then(|(_, id)| map.piece(*id)).copied());
+    let newest = tiles(map).filter_map(|tile| tile.bands.last().and_then(|(_, id)| map.piece(*id)).copied());
     let beneath = newest.filter(|band| band.lsns.through == lsns.after);
     let beneath = beneath.map(|band| (band.keys.begin, band)).collect();
-    let gets_image = |tile: &&Tile<'_>| {
-        tile.through == lsns.after && tile.keys.intersection(&keys) == tile.keys && tile.is_whole(lost)
-    };
-    let worn_tiles = worn.iter().filter(gets_image).map(|tile| tile.keys).collect();
-    Some(MergeTask { layers, level: 1, keys, lsns, cuts, beneath, chain_max: limits.chain_max, worn_tiles })
+    Some(MergeTask { layers, level: 1, keys, lsns, cuts, beneath, chain_max: limits.chain_max })
 }
 
 /// A frozen layer, or the layers that one merge has gathered, in the order of their keys. Never empty.
@@ -253,18 +283,36 @@ fn joined(rows: &[Row<'_>]) -> (Vec<LayerDescription>, LsnRange) {
     (rows.iter().flat_map(|row| row.0).map(|layer| **layer).collect(), lsns)
 }
 
-/// Whether level 0 has too few bytes for bands. Rows of former shards, and those below a copied database, do not wait: they cannot
-/// be merged with the others.
-fn is_gathering(map: &LayerMap, limits: &Limits, rows: &[Row<'_>]) -> bool {
+/// The newest rows that are gathered for now, and how many of them there may be; `None` if level 0 is to be cut into bands.
+fn gathered_rows<'a, 'b>(
+    map: &LayerMap,
+    limits: &Limits,
+    facts: &LayerFacts,
+    rows: &'a [Row<'b>],
+    rows_max: u64,
+) -> Option<(&'a [Row<'b>], u64)> {
+    // Rows of former shards, and those below a copied database, do not wait: they cannot be merged with the others.
+    let are_whole = rows.iter().all(|row| row.keys().intersection(&map.keys()) == map.keys());
+    let are_connected = rows.windows(2).all(|pair| pair[0].lsns().through == pair[1].lsns().after);
+    if !are_whole || !are_connected || limits.band_bytes_min == 0 {
+        return None;
+    }
+    let bytes = |rows: &[Row<'_>]| rows.iter().map(Row::bytes).sum::<u64>();
     let tile_count = tiles(map).count() as u64;
-    let bytes_wanted = tile_count.saturating_mul(limits.band_bytes_min).min(GATHERED_BYTES_MAX);
-    tile_count >= u64::from(limits.gathering_tiles_min)
-        && rows.iter().map(Row::bytes).sum::<u64>() < bytes_wanted
-        && rows.iter().all(|row| row.keys().intersection(&map.keys()) == map.keys())
-        && rows.windows(2).all(|pair| pair[0].lsns().through == pair[1].lsns().after)
+    if tile_count >= u64::from(limits.gathering_tiles_min) {
+        let bytes_wanted = tile_count.saturating_mul(limits.band_bytes_min).min(GATHERED_BYTES_MAX);
+        return (bytes(rows) < bytes_wanted).then_some((rows, rows_max + 1));
+    }
+    let large_bytes_min = limits.band_bytes_min.saturating_mul(WAITING_BANDS_MIN);
+    let mut splits = (1..rows.len()).take(limits.level0_max as usize).map(|count| rows.split_at(count));
+    let (large, small) =
+        splits.find(|(large, small)| bytes(large) > large_bytes_min.max(bytes(small) * WAITING_FACTOR))?;
+    let (oldest, large) = (large[0].0[0], large.iter().flat_map(|row| row.0).copied().collect::<Vec<_>>());
+    let has_expired = oldest.id.branch == facts.branch && oldest.lsns.through <= map.horizon();
+    (!has_expired && !facts.have_reads_paid(&large, 0)).then_some((small, limits.level0_max.into()))
 }
 
-/// Merges the newest rows into one, by the same rule as bands.
+/// Merges the newest of `rows` into one, by the same rule as bands.
 fn gathering_task(map: &LayerMap, limits: &Limits, rows: &[Row<'_>]) -> Option<MergeTask> {
     let sizes: Vec<u64> = rows.iter().map(Row::bytes).collect();
     let (layers, lsns) = joined(&rows[first_to_merge(&sizes, true, limits)?..]);
@@ -333,56 +381,61 @@ fn tiles(map: &LayerMap) -> impl Iterator<Item = Tile<'_>> + '_ {
 }
 
 impl Tile<'_> {
-    /// Whether the compacted delta layers above the tile's image have so many values or bytes that a new image pays.
-    fn is_worn(&self, map: &LayerMap, limits: &Limits, self_contained: &BTreeSet<LayerId>) -> bool {
-        let (mut has_values, mut values, mut bytes) = (false, 0, 0);
-        for band in self.bands.iter().filter_map(|(_, id)| map.piece(*id)) {
-            has_values |= band.values > 0;
-            if self_contained.contains(&band.id) {
-                bytes += band.file_bytes / SELF_CONTAINED_FACTOR;
-            } else {
-                values += band.values;
-                bytes += band.file_bytes;
-            }
-        }
-        let values_max = self.image.values.saturating_mul(limits.values_per_page_max());
-        has_values && (bytes >= self.image.file_bytes || values >= values_max)
-    }
-
-    /// Whether the image and all bands can be read.
-    fn is_whole(&self, lost: &BTreeSet<LayerId>) -> bool {
-        !lost.contains(&self.image.id) && self.bands.iter().all(|(_, band)| !lost.contains(&band.layer))
-    }
-
-    fn task(
-        &self,
-        map: &LayerMap,
-        limits: &Limits,
-        lost: &BTreeSet<LayerId>,
-        self_contained: &BTreeSet<LayerId>,
-    ) -> Option<Choice> {
-        // A tile with a single band needs no compaction.
-        if self.height < 2 || self.through <= self.image.lsns.through {
+    /// The tile's next task. `lacks_memory`: whether the shard's indexes exceed [`Limits::index_bytes_max`].
+    fn task(&self, map: &LayerMap, limits: &Limits, facts: &LayerFacts, lacks_memory: bool) -> Option<Choice> {
+        if self.through <= self.image.lsns.through {
             return None;
         }
         let bands: Vec<_> = self.bands.iter().filter_map(|(_, id)| map.piece(*id)).collect();
-        let is_high = self.height > limits.bands_max as usize;
         let aligned = bands.iter().all(|band| band.keys.intersection(&map.keys()) == self.keys);
-        let connected = bands.windows(2).all(|pair| pair[0].lsns.through == pair[1].lsns.after);
-        if self.is_whole(lost) && (self.is_worn(map, limits, self_contained) || is_high && !(aligned && connected)) {
+        let can_merge = aligned && bands.windows(2).all(|pair| pair[0].lsns.through == pair[1].lsns.after);
+        let all = bands.iter().copied();
+        let own = all.clone().filter(|band| band.id.branch == facts.branch);
+        let is_large = self.is_outweighed_by(all.clone(), facts);
+        let is_worn = is_large || self.has_many_values(all, limits);
+
+        let for_height = self.height > limits.bands_max as usize && (is_large || !can_merge);
+        let for_reads = is_worn && facts.have_reads_paid(&bands, self.image.file_bytes);
+        // Not the band's end: that moves on with each merge, also with one that has no values for this tile.
+        let for_history = self.is_outweighed_by(own.clone().filter(|band| band.lsns.after < map.horizon()), facts);
+        // A load would otherwise write its growing tile again and again.
+        let for_memory =
+            lacks_memory && self.has_many_values(own.filter(|band| !facts.self_contained.contains(&band.id)), limits);
+        let is_whole = bands.iter().chain([&self.image]).all(|layer| !facts.lost.contains(&layer.id));
+        if is_whole && (for_height || for_reads || for_history || for_memory) {
             return Some(Choice::Images { keys: self.keys, lsn: self.through });
         }
-        if !(aligned && connected) {
+        if !can_merge {
             return None;
         }
         // Merges the bands above a lost one, so that they stay few: pages with an image or init record there can still be read.
-        let bands = above(&bands, lost);
+        let bands = above(&bands, &facts.lost);
         let is_high = bands.len() > limits.bands_max as usize;
-        let bands = if is_high { bands } else { above(bands, self_contained) };
+        let bands = if is_high { bands } else { above(bands, &facts.self_contained) };
         let sizes: Vec<u64> = bands.iter().map(|band| band.file_bytes).collect();
         let bands = &bands[first_to_merge(&sizes, is_high, limits)?..];
+        // Reads of a worn tile mostly pay for its records, which only an image saves them.
+        let for_reads = !(is_worn && is_whole) && facts.have_reads_paid(bands, 0);
+        if !is_high && !for_reads {
+            return None;
+        }
         let lsns = LsnRange { after: bands[0].lsns.after, through: bands[bands.len() - 1].lsns.through };
         Some(Choice::Merge(MergeTask::uncut(bands.iter().copied().copied().collect(), 1, self.keys, lsns, limits)))
+    }
+
+    /// Whether `bands` have as many bytes as the image.
+    fn is_outweighed_by<'a>(&self, bands: impl Iterator<Item = &'a LayerDescription>, facts: &LayerFacts) -> bool {
+        let weight = |band: &LayerDescription| match facts.self_contained.contains(&band.id) {
+            true => band.file_bytes / SELF_CONTAINED_FACTOR,
+            false => band.file_bytes,
+        };
+        bands.filter(|band| band.values > 0).map(weight).sum::<u64>() >= self.image.file_bytes.max(1)
+    }
+
+    /// Whether `bands` have [`Limits::values_per_page_max`] values for each page of the image.
+    fn has_many_values<'a>(&self, bands: impl Iterator<Item = &'a LayerDescription>, limits: &Limits) -> bool {
+        let values_max = self.image.values.saturating_mul(limits.values_per_page_max.into());
+        bands.map(|band| band.values).sum::<u64>() >= values_max.max(1)
     }
 }
 
@@ -409,8 +462,8 @@ fn first_to_merge(sizes: &[u64], is_high: bool, limits: &Limits) -> Option<usize
 impl MergeTask {
     /// A merge whose new layers are cut by size only.
     fn uncut(layers: Vec<LayerDescription>, level: u8, keys: KeyRange, lsns: LsnRange, limits: &Limits) -> MergeTask {
-        let (cuts, beneath, worn_tiles) = Default::default();
-        MergeTask { layers, level, keys, lsns, cuts, beneath, chain_max: limits.chain_max, worn_tiles }
+        let (cuts, beneath) = Default::default();
+        MergeTask { layers, level, keys, lsns, cuts, beneath, chain_max: limits.chain_max }
     }
 
     /// The positions at which the merged layers get an image of `key` instead of a record, oldest first: where a read would
@@ -447,14 +500,8 @@ impl MergeTask {
                 }
             }
         }
-        due.extend(newest.filter(|_| chain > self.chain_max.max(1) && !self.is_in_worn_tile(key)));
+        due.extend(newest.filter(|_| chain > self.chain_max.max(1)));
         Ok(due)
-    }
-
-    /// Whether `key` lies in one of [`MergeTask::worn_tiles`].
-    pub fn is_in_worn_tile(&self, key: Key) -> bool {
-        let behind = self.worn_tiles.partition_point(|tile| tile.end <= key);
-        self.worn_tiles.get(behind).is_some_and(|tile| tile.contains(key))
     }
 }
 

@@ -37,7 +37,8 @@ mod writer;
 
 pub use check::{CheckError, check_file};
 pub use compaction::{
-    Choice, HISTORY_CHAIN_FACTOR, Limits, MergeTask, choose, image_keys, level0_height, new_bytes, tile_tasks,
+    Choice, HISTORY_CHAIN_FACTOR, LayerFacts, Limits, MergeTask, choose, image_keys, level0_height, new_bytes,
+    read_cost_bytes, tile_tasks,
 };
 pub use derive::{BranchPoint, DeriveError, derive, derive_branch};
 pub use error::{LayerError, PutError};

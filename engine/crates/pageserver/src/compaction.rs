@@ -15,8 +15,8 @@ use std::{
 
 use futures_util::future::join;
 use layers::{
-    Choice, Edit, Index, Key, KeyRange, LayerDescription, LayerId, LayerIdentity, LayerKind, LayerMap, LayerOutput,
-    Limits, Merge, MergeTask, PlanError, Retain, Split, SplitWriter, ValueKind, image_keys, new_bytes,
+    Choice, Edit, Index, Key, KeyRange, LayerDescription, LayerFacts, LayerId, LayerIdentity, LayerKind, LayerMap,
+    LayerOutput, Limits, Merge, MergeTask, PlanError, Retain, Split, SplitWriter, ValueKind, image_keys, new_bytes,
 };
 use pgtypes::Lsn;
 use shard::Poisoned;
@@ -39,7 +39,8 @@ use crate::{
 /// Layer numbers that a compaction reserves: more than a manifest can name. It uses only a few of them.
 const NUMBERS_RESERVED: u64 = 1 << 20;
 
-/// How often the layer map is checked when nothing has changed: layers also become garbage as time passes.
+/// How often the layer map is checked when nothing has changed: layers also become garbage as time passes, and reads
+/// call for compaction.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Pause after a failed compaction. A lost layer stays lost, but object storage may be reachable again.
@@ -47,6 +48,9 @@ const PAUSE: Duration = Duration::from_secs(30);
 
 /// Compaction gets one part in this many of the memory for indexes; readers get the rest.
 pub const INDEX_SHARE_OF_COMPACTION: u64 = 4;
+
+/// Compaction saves memory once the indexes of the newest pages take one part in this many of what readers have.
+const INDEX_SHARE_OF_NEWEST: u64 = 2;
 
 /// Number of keys of an image layer that are looked up at once.
 const KEYS_AT_A_TIME: usize = 1024;
@@ -132,9 +136,11 @@ pub async fn compact_in_background(owner: Rc<Owner>) {
     if owner.process.config.ingest.test_stall_compaction {
         return owner.tasks.until_stopping().await;
     }
+    let index_bytes_max = owner.state.borrow().indexes().bytes_max() / INDEX_SHARE_OF_NEWEST;
+    let limits = Limits { index_bytes_max, ..Limits::DEFAULT };
     while !owner.tasks.is_stopping() {
         let seen = owner.storage.manifest().sequence;
-        match owner.compact_once(&Limits::DEFAULT).await {
+        match owner.compact_once(&limits).await {
             Ok(CompactionOutcome::Stopping) => return,
             Ok(CompactionOutcome::Compacted) => {
                 owner.troubles.solved(TROUBLE);
@@ -176,9 +182,9 @@ impl Owner {
     pub async fn compact_once(self: &Rc<Self>, limits: &Limits) -> Result<CompactionOutcome, CompactionError> {
         let _turn = self.compactions.take_turn(&self.tasks).await;
         let (choice, map) = loop {
-            let lost = self.lost_layers();
-            let self_contained = self.state.borrow().indexes().self_contained();
-            let work = self.history.next_work(&self.storage.machine(), limits, &lost, &self_contained);
+            let facts =
+                LayerFacts { lost: self.lost_layers(), ..self.state.borrow().indexes().facts(self.log().branch) };
+            let work = self.history.next_work(&self.storage.machine(), limits, &facts);
             match work {
                 Work::Nothing => return Ok(CompactionOutcome::Nothing),
                 Work::Collect { edit, horizon } => return Ok(self.collect_garbage(edit, horizon).await),
@@ -220,7 +226,7 @@ impl Owner {
         // The thread has a lower priority than reads and ingest. After a bulk load compaction runs for minutes, and a new primary
         // waits for both.
         let writing = driver::unblock_behind(move || job.run(inputs, outlet));
-        let (made, uploaded) = join(writing, self.upload_row(requests, &mut room, &mut row)).await;
+        let (made, uploaded) = join(writing, self.upload_row(requests, &mut room, &mut row, kind)).await;
         drop(room);
         let made = match uploaded.and(made) {
             Ok(made) => made,

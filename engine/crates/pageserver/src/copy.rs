@@ -100,7 +100,7 @@ impl Owner {
         let bytes = copies.block_count_of(piece) as u64 * PAGE_FILE_BYTES_MAX + layer.file_bytes;
         let _room = self.files.reserve(bytes, Purpose::CopiedPages)?;
         let written = driver::unblock(move || job.run()).await?;
-        self.files.add_written(&written);
+        self.files.add_written(&written, "copy");
         Ok(written)
     }
 

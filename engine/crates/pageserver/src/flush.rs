@@ -4,13 +4,14 @@
 //! `storage.rs`.
 
 use std::{
-    cell::RefCell, collections::VecDeque, fs, io, io::Write, os::unix::fs::OpenOptionsExt, path::PathBuf, rc::Rc,
-    sync::Arc, time::Duration,
+    cell::RefCell, collections::VecDeque, fs, io, os::unix::fs::OpenOptionsExt, path::PathBuf, rc::Rc, sync::Arc,
+    time::Duration,
 };
 
 use layers::{FinishedLayer, Index, Key, LayerDescription, LayerId, LayerIdentity, LayerWriter, PutError};
 use member_files::sync_directory;
 use pgtypes::{FrameSummary, Lsn};
+use remote_storage::write_in_pieces;
 use shardstore::Change;
 
 use crate::{
@@ -84,13 +85,15 @@ impl WriteError {
 pub struct LayerFileWriter {
     directory: LayerDirectory,
     file: Option<(PathBuf, fs::File)>,
+    /// The next bytes of the file, and their offset.
     buffer: Vec<u8>,
+    offset: u64,
 }
 
 impl LayerFileWriter {
     /// A writer for files in `directory`.
     pub fn new(directory: &LayerDirectory) -> LayerFileWriter {
-        LayerFileWriter { directory: directory.to_owned(), file: None, buffer: Vec::new() }
+        LayerFileWriter { directory: directory.to_owned(), file: None, buffer: Vec::new(), offset: 0 }
     }
 
     /// Writes the next bytes of a layer's file, and creates the file before the first ones.
@@ -102,16 +105,18 @@ impl LayerFileWriter {
             let path = self.directory.unfinished(layer);
             let file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
             let file = file.map_err(|source| WriteError::Io { path: path.clone(), source })?;
-            self.file = Some((path, file));
+            (self.file, self.offset) = (Some((path, file)), 0);
         }
         self.buffer.extend_from_slice(bytes);
         if self.buffer.len() >= WRITE_BYTES { self.spill() } else { Ok(()) }
     }
 
     fn spill(&mut self) -> Result<(), WriteError> {
-        if let Some((path, file)) = &mut self.file {
-            file.write_all(&self.buffer).map_err(|source| WriteError::Io { path: path.clone(), source })?;
+        if let Some((path, file)) = &self.file {
+            write_in_pieces(file, &self.buffer, self.offset)
+                .map_err(|source| WriteError::Io { path: path.clone(), source })?;
         }
+        self.offset += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())
     }
@@ -211,7 +216,7 @@ pub async fn write(owner: Rc<Owner>) {
         match written {
             Ok((layer, index)) => {
                 fault_point::pass("frozen layer written");
-                owner.files.add_written(&layer);
+                owner.files.add_written(&layer, "frozen");
                 owner.uploads.waiting.borrow_mut().push_back(Waiting { layer, summary: frozen.summary });
                 let result = owner.state.borrow_mut().frozen_is_written(layer, Arc::new(index));
                 if let Err(error) = result {

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use layers::{LayerDescription, LayerId, LayerMap, LeaseRefused, Leases, Limits, collect};
+use layers::{LayerDescription, LayerFacts, LayerMap, LeaseRefused, Leases, Limits, collect};
 use pgtypes::Lsn;
 use remote_storage::{BranchLists, ShardRange};
 use shardstore::{ShardMachine, Tending, Work};
@@ -67,14 +67,8 @@ impl History {
     }
 
     /// The next compaction or removal that keeps this history.
-    pub fn next_work(
-        &self,
-        machine: &ShardMachine,
-        limits: &Limits,
-        lost: &BTreeSet<LayerId>,
-        self_contained: &BTreeSet<LayerId>,
-    ) -> Work {
-        self.tending.borrow_mut().next_work(machine, limits, lost, self_contained, driver::now())
+    pub fn next_work(&self, machine: &ShardMachine, limits: &Limits, facts: &LayerFacts) -> Work {
+        self.tending.borrow_mut().next_work(machine, limits, facts, driver::now())
     }
 
     pub fn figures(&self) -> HistoryFigures {

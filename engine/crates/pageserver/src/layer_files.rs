@@ -139,8 +139,9 @@ impl LayerFiles {
         self.add(layer, is_local, true);
     }
 
-    /// Adds a layer that only the local disk has.
-    pub fn add_written(&self, layer: &LayerDescription) {
+    /// Adds a layer that only the local disk has. `reason` names its writer in the metrics.
+    pub fn add_written(&self, layer: &LayerDescription, reason: &'static str) {
+        self.metrics.count_written(reason, layer.file_bytes);
         self.add(layer, true, false);
     }
 
@@ -573,7 +574,7 @@ mod tests {
         let (root, files) = files_in("layer-files", 0);
         let finished = layer_of(1, 7);
         let (layer, id) = (finished.file.description, finished.file.description.id);
-        files.add_written(&layer);
+        files.add_written(&layer, "frozen");
 
         driver::run_core(async {
             // The file is still missing, which has the same effect as one that cannot be opened.
@@ -650,7 +651,7 @@ mod tests {
         };
         assert_eq!([false, true, true, true], admitted(2 * LIMIT), "the only file");
 
-        files.add_written(&LayerDescription { file_bytes: LIMIT / 2, ..layer_of(1, 7).file.description });
+        files.add_written(&LayerDescription { file_bytes: LIMIT / 2, ..layer_of(1, 7).file.description }, "frozen");
         assert_eq!([true; 4], admitted(LIMIT / 4));
         assert_eq!([false, false, false, true], admitted(LIMIT / 2), "beside a layer that waits for its upload");
 

@@ -13,8 +13,8 @@ use std::{
 };
 
 use layers::{
-    ByteRange, Cursor, Entry, HEADER_BYTES, Index, Key, KeyKind, KeyRange, LayerDescription, LayerError, LayerFile,
-    LayerId, LayerMap, PlanError, ReadPlan, Striping, TRAILER_BYTES, ValueKind,
+    ByteRange, Cursor, Entry, HEADER_BYTES, Index, Key, KeyKind, KeyRange, LayerDescription, LayerFile, LayerId,
+    LayerMap, PlanError, ReadPlan, Striping, TRAILER_BYTES, ValueKind,
 };
 use pgtypes::Lsn;
 use remote_storage::{ShardStore, StorageError, block_on};
@@ -28,8 +28,10 @@ use crate::{
 };
 
 /// Most bytes of one request to object storage, unless a single block exceeds it. Keys are read in order, so consecutive blocks
-/// are requested in ever longer runs. Each layer that is read has one run in memory.
+/// are read in ever longer runs. Each layer that is read has one run in memory.
 const RUN_BYTES_MAX: u64 = 2 << 20;
+/// The same for a local file, which gains nothing from longer runs.
+const LOCAL_RUN_BYTES_MAX: u64 = 128 << 10;
 
 /// Layers whose last block and run stay in memory. Beyond that all are forgotten: most are of tiles that the reader has left.
 const LAST_LAYERS_MAX: usize = 64;
@@ -67,11 +69,12 @@ impl Image {
 #[derive(Default)]
 struct Last {
     block: Option<(u32, Arc<Vec<u8>>)>,
-    /// Numbers of consecutive blocks that were fetched from object storage. `run_bytes` has their bytes, and `run_begin` is the
+    /// Numbers of consecutive blocks that were read together. `run_bytes` has their bytes, and `run_begin` is the
     /// offset of the first one.
     run: Range<u32>,
     run_begin: u64,
     run_bytes: Vec<u8>,
+    is_run_local: bool,
 }
 
 /// Reads the layers of one fixed layer map, from local files or object storage, for compaction and for copies of databases.
@@ -211,23 +214,20 @@ impl LayerReader {
         if let Some((_, block)) = last.block.as_ref().filter(|(last, _)| *last == number) {
             return Ok(block.clone());
         }
-        let lost = |cause: String| LayerFault::Lost { layer, cause };
         let place = place_of(index, layer, number)?;
-        let local = self.file(layer).and_then(|file| {
-            let mut bytes = vec![0; place.bytes as usize];
-            file.read_exact_at(&mut bytes, place.offset).ok()?;
-            index.decode_block(number, &bytes).ok()
-        });
-        let block = match local {
-            Some(block) => block,
-            None => {
-                if !last.run.contains(&number) {
-                    self.fetch(layer, index, number, last)?;
+        let block = loop {
+            if !last.run.contains(&number) {
+                self.read_run(layer, index, number, self.file(layer), last)?;
+            }
+            let at = (place.offset - last.run_begin) as usize;
+            let bytes = last.run_bytes.get(at..at + place.bytes as usize).unwrap_or_default();
+            match index.decode_block(number, bytes) {
+                Ok(block) => break block,
+                // The local copy is damaged.
+                Err(_) if last.is_run_local => self.read_run(layer, index, number, None, last)?,
+                Err(error) => {
+                    return Err(LayerFault::Lost { layer, cause: format!("its object is damaged: {error}") }.into());
                 }
-                let at = (place.offset - last.run_begin) as usize;
-                let bytes = last.run_bytes.get(at..at + place.bytes as usize).unwrap_or_default();
-                let damaged = |error: LayerError| lost(format!("its object is damaged: {error}"));
-                index.decode_block(number, bytes).map_err(damaged)?
             }
         };
         let block = Arc::new(block);
@@ -235,18 +235,30 @@ impl LayerReader {
         Ok(block)
     }
 
-    /// Fetches block `number`, and further ones behind it if the previous run ended there.
-    fn fetch(&self, layer: LayerId, index: &Index, number: u32, last: &mut Last) -> Result<(), CompactionError> {
+    /// Reads block `number`, and further ones behind it if the previous run ended there: from `file`, or else from object storage.
+    fn read_run(
+        &self,
+        layer: LayerId,
+        index: &Index,
+        number: u32,
+        file: Option<fs::File>,
+        last: &mut Last,
+    ) -> Result<(), CompactionError> {
         let begin = place_of(index, layer, number)?.offset;
         let end_of = |number: u32| place_of(index, layer, number).map(|place| place.offset + u64::from(place.bytes));
         let (mut run, mut end) = (number..number + 1, end_of(number)?);
         let wanted = if last.run.end == number { last.run.len() * 2 } else { 1 };
-        while run.len() < wanted && run.end < index.block_count() && end_of(run.end)? - begin <= RUN_BYTES_MAX {
+        let bytes_max = if file.is_some() { LOCAL_RUN_BYTES_MAX } else { RUN_BYTES_MAX };
+        while run.len() < wanted && run.end < index.block_count() && end_of(run.end)? - begin <= bytes_max {
             end = end_of(run.end)?;
             run.end += 1;
         }
         last.run = 0..0;
-        last.run_bytes = self.fetch_range(layer, begin..end)?;
+        last.run_bytes.resize((end - begin) as usize, 0);
+        last.is_run_local = file.is_some_and(|file| file.read_exact_at(&mut last.run_bytes, begin).is_ok());
+        if !last.is_run_local {
+            last.run_bytes = self.fetch_range(layer, begin..end)?;
+        }
         (last.run, last.run_begin) = (run, begin);
         Ok(())
     }

@@ -81,6 +81,8 @@ pub struct Metrics {
     pub lost_layers: Gauge,
     /// Bytes of the local layer files.
     pub local_bytes: Gauge<u64, AtomicU64>,
+    /// Bytes of the layer files that were written to the local disk, by reason.
+    written_bytes: Family<ReasonLabels, Counter>,
     /// Local copies that were evicted to make room.
     pub evictions: Counter,
     /// Successful reads of layers. The operator and readers take its growth for progress.
@@ -146,6 +148,7 @@ impl Metrics {
             damaged_files: Counter::default(),
             lost_layers: Gauge::default(),
             local_bytes: Gauge::default(),
+            written_bytes: Family::default(),
             evictions: Counter::default(),
             layer_loads: Counter::default(),
             memory_bytes: Gauge::default(),
@@ -232,6 +235,8 @@ impl Metrics {
         registry.register("damaged_files", "Local layer files that were damaged", self.damaged_files.clone());
         registry.register("lost_layers", "Layers whose object is lost or damaged", self.lost_layers.clone());
         registry.register_with_unit("local", "Local layer files", Unit::Bytes, self.local_bytes.clone());
+        let help = "Layer files written to the local disk: frozen, copy, fetch, or the kind of compaction";
+        registry.register_with_unit("written", help, Unit::Bytes, self.written_bytes.clone());
         let help = "Indexes, blocks and files of layers that were loaded; shows the progress of a start";
         registry.register("layer_loads", help, self.layer_loads.clone());
         registry.register("evictions", "Local layer files removed to make room", self.evictions.clone());
@@ -267,6 +272,11 @@ impl Metrics {
         registry.register("compaction_values", "Values that compaction made images of", self.compaction_values.clone());
         registry.register("collected", "Layers removed", self.collected.clone());
         registry.register("io_driver", "1 for the way in which I/O reaches the kernel", self.driver.clone());
+    }
+
+    /// Counts a layer file that was written to the local disk.
+    pub fn count_written(&self, reason: &'static str, bytes: u64) {
+        self.written_bytes.get_or_create(&ReasonLabels { reason }).inc_by(bytes);
     }
 
     /// Updates the counters of object storage.

@@ -18,7 +18,7 @@ use std::{
 };
 
 use futures_util::StreamExt;
-use layers::{Index, Key, KeyKind, KeyRange, LayerId, PlanError, Striping, ValueEntry, ValueKind};
+use layers::{Index, Key, KeyKind, KeyRange, LayerId, PlanError, PlannedRead, Striping, ValueEntry, ValueKind};
 use pgtypes::Lsn;
 use shard::{CopiedBlock, RebuildError, Rebuilt, StripeSize, rebuild, stripe_size_key_of};
 
@@ -105,8 +105,7 @@ pub struct Found {
 struct FoundBlock {
     index: Arc<Index>,
     block: Rc<Vec<u8>>,
-    /// The needed values, newest first.
-    values: Vec<ValueEntry>,
+    read: PlannedRead,
 }
 
 impl Found {
@@ -115,7 +114,7 @@ impl Found {
     pub fn values(&self) -> impl Iterator<Item = (Lsn, ValueKind, &[u8])> {
         let from_files = self.blocks.iter().rev().flat_map(|found| {
             let value = |entry: &ValueEntry| found.index.value(entry, &found.block).unwrap_or_default();
-            found.values.iter().rev().map(move |entry| (entry.lsn, entry.kind, value(entry)))
+            found.read.values.iter().rev().map(move |entry| (entry.lsn, entry.kind, value(entry)))
         });
         let copied = self.copied.iter().map(|(lsn, kind, value)| (*lsn, *kind, &value[..]));
         copied.chain(from_files).chain(self.memory.oldest_first())
@@ -123,7 +122,7 @@ impl Found {
 
     /// Number of values.
     pub fn value_count(&self) -> usize {
-        self.memory.len() + self.blocks.iter().map(|block| block.values.len()).sum::<usize>()
+        self.memory.len() + self.blocks.iter().map(|block| block.read.values.len()).sum::<usize>()
     }
 }
 
@@ -257,8 +256,7 @@ impl Lookup {
         let fetches = reads.iter().map(|(index, read)| self.files.read_block(read.layer, index, read.block));
         let blocks = futures_util::future::try_join_all(fetches).await?;
         let found_blocks = reads.into_iter().zip(blocks);
-        found.blocks =
-            found_blocks.map(|((index, read), block)| FoundBlock { index, block, values: read.values }).collect();
+        found.blocks = found_blocks.map(|((index, read), block)| FoundBlock { index, block, read }).collect();
         Ok(found)
     }
 
@@ -267,9 +265,9 @@ impl Lookup {
         let state = self.state.borrow();
         let chain =
             state.chain(key, lsn, floor, &HeldIndexes::default()).ok().filter(|chain| chain.copied.is_none())?;
-        let block = |read: layers::PlannedRead| {
+        let block = |read: PlannedRead| {
             let block = self.files.block_in_memory(read.layer, read.block)?;
-            Some(FoundBlock { index: state.indexes().get(read.layer)?, block, values: read.values })
+            Some(FoundBlock { index: state.indexes().get(read.layer)?, block, read })
         };
         let blocks = chain.plan.reads.into_iter().map(block).collect::<Option<_>>()?;
         Some(Found { copied: None, memory: chain.memory, blocks, layers_visited: chain.layers_visited })
@@ -453,8 +451,12 @@ impl Lookup {
         Err(ReadFault::Internal(format!("{stripe:?} was lost up to {end} when the server started: restart it")))
     }
 
-    /// Adds to the metrics what was needed for a page.
+    /// Counts what was needed for a page, for compaction and for the metrics.
     pub fn count_page(&self, found: &Found) {
+        let state = self.state.borrow();
+        for (number, FoundBlock { read, .. }) in found.blocks.iter().rev().enumerate() {
+            state.indexes().count_read(read.layer, read.block, read.values.len(), number == 0);
+        }
         let metrics = &self.process.metrics;
         metrics.layers_visited.observe(found.layers_visited.into());
         metrics.blocks_read.observe(found.blocks.len() as f64);

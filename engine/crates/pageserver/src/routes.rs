@@ -133,7 +133,7 @@ async fn shard_map(State(process): Shared, request: Unread) -> Answer<ShardMapJs
 /// Compacts until nothing is left to do, then removes orphans. This does more than the background task, because its limits are
 /// lower.
 async fn compact_all(owner: &Rc<Owner>) -> Result<u32, String> {
-    let eager = Limits { level0_max: 1, band_bytes_min: 0, bands_max: 1, ..Limits::DEFAULT };
+    let eager = Limits { level0_max: 1, band_bytes_min: 0, bands_max: 1, index_bytes_max: 0, ..Limits::DEFAULT };
     for round in 0..ROUNDS_MAX {
         match owner.compact_once(&eager).await {
             Ok(CompactionOutcome::Compacted) => driver::yield_now().await,

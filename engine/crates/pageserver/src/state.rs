@@ -11,10 +11,10 @@ use std::{
 };
 
 use layers::{
-    Edit, Index, Indexes, Key, KeyKind, KeyRange, LayerDescription, LayerId, LayerMap, LsnRange, MapError, OpenLayer,
-    OpenValue, PlanError, PutError, ReadPlan, ValueKind,
+    Edit, Index, Indexes, Key, KeyKind, KeyRange, LayerDescription, LayerFacts, LayerId, LayerMap, LsnRange, MapError,
+    OpenLayer, OpenValue, PlanError, PutError, ReadPlan, ValueKind, read_cost_bytes,
 };
-use pgtypes::{FrameSummary, Lsn};
+use pgtypes::{BranchId, FrameSummary, Lsn};
 use shard::{CopiedBlock, DatabaseCopy, PendingCopies};
 
 use crate::page_cache::{FinishedPage, PageCache, QuickMap};
@@ -35,13 +35,22 @@ struct Kept {
     used: Cell<u64>,
 }
 
+/// What compaction wants to know of a layer, also after its index has left the table.
+#[derive(Debug)]
+struct Seen {
+    is_self_contained: bool,
+    /// The sum of [`read_cost_bytes`], and the block that was counted last.
+    read_cost: Cell<u64>,
+    last_block: Cell<Option<u32>>,
+}
+
 /// The indexes of layer files that are in memory, up to a limit. The least recently used ones are dropped, and loaded again when
 /// they are needed. A read that needs several at once holds them in [`HeldIndexes`].
 #[derive(Debug)]
 pub struct IndexTable {
     kept: QuickMap<LayerId, Kept>,
-    /// For each layer whose index was ever in the table: whether it is [self-contained](Index::is_self_contained).
-    seen: QuickMap<LayerId, bool>,
+    /// The layers of the map whose index was ever in the table.
+    seen: QuickMap<LayerId, Seen>,
     bytes: u64,
     bytes_max: u64,
     clock: Cell<u64>,
@@ -72,7 +81,8 @@ impl IndexTable {
     /// Adds an index, and drops others if there is no room.
     pub fn insert(&mut self, layer: LayerId, index: Arc<Index>) {
         self.evict(layer);
-        self.seen.insert(layer, index.is_self_contained());
+        let (read_cost, last_block) = Default::default();
+        self.seen.entry(layer).or_insert(Seen { is_self_contained: index.is_self_contained(), read_cost, last_block });
         let bytes = index.memory_bytes();
         self.bytes += bytes;
         let used = Cell::new(self.tick());
@@ -96,9 +106,24 @@ impl IndexTable {
         }
     }
 
-    /// The layers that are known to be [self-contained](Index::is_self_contained).
-    pub fn self_contained(&self) -> BTreeSet<LayerId> {
-        self.seen.iter().filter(|(_, is_self_contained)| **is_self_contained).map(|(layer, _)| *layer).collect()
+    /// Counts that a page was made with `values` of a layer's block. `is_oldest`: whether the page began there.
+    pub fn count_read(&self, layer: LayerId, block: u32, values: usize, is_oldest: bool) {
+        let Some(seen) = self.seen.get(&layer) else { return };
+        // The pages of a scan share their blocks.
+        let is_further = seen.last_block.replace(Some(block)) != Some(block) && !is_oldest;
+        seen.read_cost.update(|cost| cost + read_cost_bytes(is_further.into(), values as u64));
+    }
+
+    /// What is known about the layers of a shard of `branch`, except which are lost.
+    pub fn facts(&self, branch: BranchId) -> LayerFacts {
+        let self_contained =
+            self.seen.iter().filter(|(_, seen)| seen.is_self_contained).map(|(layer, _)| *layer).collect();
+        let costs = self.seen.iter().map(|(layer, seen)| (*layer, seen.read_cost.get()));
+        LayerFacts {
+            self_contained,
+            read_costs: costs.filter(|(_, cost)| *cost > 0).collect(),
+            ..LayerFacts::new(branch)
+        }
     }
 
     /// Whether it is known if the layer is self-contained.

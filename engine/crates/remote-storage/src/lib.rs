@@ -37,6 +37,7 @@ mod shard_maps;
 mod shard_store;
 mod storage;
 mod transfer;
+mod write_back;
 mod writes_under_way;
 
 #[cfg(debug_assertions)]
@@ -62,3 +63,4 @@ pub use crate::{
     storage::{LISTED_MAX, ObjectInfo, PutNew, RemoteStorage},
     transfer::PARTS_ABOVE_BYTES,
 };
+pub use write_back::write_in_pieces;

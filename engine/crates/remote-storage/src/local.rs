@@ -7,13 +7,16 @@
 use std::{
     collections::HashSet,
     fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, ErrorKind, Write},
+    io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Mutex,
 };
 
-use crate::error::{AttemptError, Obstacle};
+use crate::{
+    error::{AttemptError, Obstacle},
+    write_back::{copy_in_pieces, write_in_pieces},
+};
 
 /// The bytes to write: from memory or from a local file.
 pub(crate) enum Source<'a> {
@@ -178,15 +181,15 @@ fn make_directories(path: &Path) -> io::Result<()> {
 /// Writes and syncs a file under a temporary name, readable only by our own user.
 fn stage(staged: &Path, source: &Source<'_>) -> Result<u64, AttemptError> {
     let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(staged);
-    let mut file = created.map_err(|error| failed(staged, &error))?;
+    let file = created.map_err(|error| failed(staged, &error))?;
     let bytes = match source {
         Source::Bytes(bytes) => {
-            file.write_all(bytes).map_err(|error| failed(staged, &error))?;
+            write_in_pieces(&file, bytes, 0).map_err(|error| failed(staged, &error))?;
             bytes.len() as u64
         }
         Source::File(path) => {
-            let mut from = File::open(path).map_err(|error| AttemptError::File((*path).to_owned(), error))?;
-            io::copy(&mut from, &mut file).map_err(|error| match failed(staged, &error) {
+            let from = File::open(path).map_err(|error| AttemptError::File((*path).to_owned(), error))?;
+            copy_in_pieces(&from, &file).map_err(|error| match failed(staged, &error) {
                 full @ AttemptError::Blocked(..) => full,
                 // Other errors do not say which of the two files failed.
                 _ => AttemptError::temporary(format_args!("copy to {}: {error}", staged.display())),

@@ -2,7 +2,6 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -17,6 +16,7 @@ use crate::{
     metrics::Operation,
     retry::RetryPolicy,
     storage::{Context, PutNew},
+    write_back::write_in_pieces,
 };
 
 /// Larger files are uploaded in parts if the service can refuse to join them where an object exists (S3). Everything else is read
@@ -247,7 +247,7 @@ impl Incoming {
 
     async fn write(&self, bytes: Bytes, offset: u64) -> Result<(), AttemptError> {
         let (file, path) = (self.file.clone(), self.path.clone().unwrap_or_default());
-        unblock(move || file.write_all_at(&bytes, offset).map_err(|error| AttemptError::File(path, error))).await
+        unblock(move || write_in_pieces(&file, &bytes, offset).map_err(|error| AttemptError::File(path, error))).await
     }
 
     async fn finish(mut self, place: &Path) -> Result<(), AttemptError> {

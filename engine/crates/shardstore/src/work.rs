@@ -1,8 +1,8 @@
 //! Chooses the next work on a shard's layers: giving up history, or a compaction. `layers` knows which layers that concerns.
 
-use alloc::{boxed::Box, collections::BTreeSet};
+use alloc::boxed::Box;
 
-use layers::{Choice, Edit, LayerId, LayerMap, Leases, Limits, choose, collect};
+use layers::{Choice, Edit, LayerFacts, LayerMap, Leases, Limits, choose, collect};
 use pgtypes::{Instant, Lsn};
 
 use crate::machine::ShardMachine;
@@ -54,15 +54,8 @@ impl Tending {
         self.kept_from = lsn;
     }
 
-    /// The work that is due. `lost` and `self_contained` are those of [`choose`].
-    pub fn next_work(
-        &mut self,
-        machine: &ShardMachine,
-        limits: &Limits,
-        lost: &BTreeSet<LayerId>,
-        self_contained: &BTreeSet<LayerId>,
-        now: Instant,
-    ) -> Work {
+    /// The work that is due.
+    pub fn next_work(&mut self, machine: &ShardMachine, limits: &Limits, facts: &LayerFacts, now: Instant) -> Work {
         // During a split or merge the parents need a position in common, and afterwards readers bring their leases to the heirs.
         if let Some(shards) = machine.shard_map()
             && (core::mem::replace(&mut self.map_version, shards.version) != shards.version || !shards.is_steady())
@@ -82,7 +75,7 @@ impl Tending {
                 return Work::Collect { edit, horizon: map.horizon() };
             }
         }
-        match choose(&map, limits, lost, self_contained) {
+        match choose(&map, limits, facts) {
             Choice::Nothing => Work::Nothing,
             choice => Work::Compact { choice, map: Box::new(map) },
         }

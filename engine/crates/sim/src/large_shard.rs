@@ -3,11 +3,10 @@
 //! Pages do not compress, and the shard has as many live layers as compaction allows, but no history. Figures:
 //! `docs/internals/scaling.md`.
 
-use std::collections::BTreeSet;
-
 use layers::{
-    Choice, Edit, HashRange, Index, Indexes, Key, KeyRange, LayerDescription, LayerId, LayerIdentity, LayerKind,
-    LayerMap, LayerWriter, Limits, LsnRange, Manifest, ManifestError, ShardGeneration, ShardId, Striping, choose,
+    Choice, Edit, HashRange, Index, Indexes, Key, KeyRange, LayerDescription, LayerFacts, LayerId, LayerIdentity,
+    LayerKind, LayerMap, LayerWriter, Limits, LsnRange, Manifest, ManifestError, ShardGeneration, ShardId, Striping,
+    choose,
 };
 use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgMajor, PgTimeline, SystemId};
 
@@ -104,8 +103,7 @@ impl LargeShard {
 
     /// Looks at every tile for work, as the shard does after each edit.
     pub fn plan_compaction(&self) {
-        let none = BTreeSet::new();
-        assert_eq!(Choice::Nothing, choose(&self.map, &Limits::DEFAULT, &none, &none));
+        assert_eq!(Choice::Nothing, choose(&self.map, &Limits::DEFAULT, &LayerFacts::default()));
     }
 
     /// Plans reads all over the shard, each through all layers down to the image.

@@ -4,11 +4,9 @@
 //! values lie evenly over its keys, and no page changes often enough for an image of its own. Compaction takes no time.
 //! Figures: `docs/internals/scaling.md`.
 
-use std::collections::BTreeSet;
-
 use layers::{
-    Choice, Edit, Key, KeyRange, LayerDescription, LayerId, LayerKind, LayerMap, Limits, LsnRange, MergeTask, choose,
-    collect, tile_tasks,
+    Choice, Edit, Key, KeyRange, LayerDescription, LayerFacts, LayerId, LayerKind, LayerMap, Limits, LsnRange,
+    MergeTask, choose, collect, tile_tasks,
 };
 use pgtypes::Lsn;
 
@@ -74,13 +72,13 @@ struct Shard {
 impl Shard {
     /// Compacts until nothing is left to do.
     fn compact(&mut self, limits: &Limits) {
-        let none = BTreeSet::new();
+        let unread = LayerFacts::default();
         loop {
-            let choices = match choose(&self.map, limits, &none, &none) {
+            let choices = match choose(&self.map, limits, &unread) {
                 Choice::Nothing => return,
                 Choice::Merge(task) if task.layers[0].level == 0 => vec![Choice::Merge(task)],
                 // Each choice and each edit passes over the whole map. One at a time, a day would take an hour.
-                _ => tile_tasks(&self.map, limits, &none, &none).collect(),
+                _ => tile_tasks(&self.map, limits, &unread).collect(),
             };
             let edits = choices.iter().map(|choice| match choice {
                 Choice::Nothing => Edit::default(),

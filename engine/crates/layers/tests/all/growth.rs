@@ -3,7 +3,7 @@
 use layers::{HISTORY_CHAIN_FACTOR, LayerDescription, LayerKind, Limits, ValueKind};
 use pgtypes::Lsn;
 
-use crate::support::{ORIGIN, Shard, key};
+use crate::support::{MUCH_READ, ORIGIN, Shard, key};
 
 const KEYS: u32 = 300;
 
@@ -21,16 +21,17 @@ struct Cost {
     tasks: [usize; 3],
     layers: usize,
     collected: usize,
+    /// Mean bytes of all layers over the second half of the history.
     file_bytes: usize,
     written_bytes: u64,
 }
 
-/// Runs a shard with `records` records. A tenth of them change one hot page; each page begins with an image.
+/// Runs a shard whose pages are read, with `records` records. A tenth of them change one hot page; each page begins with an image.
 fn cost_of(records: u64, limits: &Limits) -> Cost {
     let mut shard = Shard::new();
-    shard.layer_bytes_target = 30_000;
+    (shard.layer_bytes_target, shard.read_cost) = (30_000, MUCH_READ);
     let mut cost = Cost::default();
-    let mut compacted_reads = Vec::new();
+    let (mut compacted_reads, mut file_bytes) = (Vec::new(), Vec::new());
     let mut random = 0x2545_F491_4F6C_DD1Du64;
     for number in 0..records {
         random ^= random << 13;
@@ -50,6 +51,7 @@ fn cost_of(records: u64, limits: &Limits) -> Cost {
         // Measure at many moments: a page costs one block read right after a new image layer, and the most right before the next
         // one.
         if number >= records / 2 && number % 1000 == 999 {
+            file_bytes.push(shard.files.values().map(Vec::len).sum());
             let end = end_of_compacted(&shard);
             for page in 0..KEYS {
                 let plan = shard.map.plan_read(key(page), end, Lsn::INVALID, &shard.indexes).unwrap();
@@ -73,7 +75,7 @@ fn cost_of(records: u64, limits: &Limits) -> Cost {
     }
     cost.tasks = shard.tasks;
     cost.layers = shard.map.layers().count();
-    cost.file_bytes = shard.files.values().map(Vec::len).sum();
+    cost.file_bytes = file_bytes.iter().sum::<usize>() / file_bytes.len();
     cost.written_bytes = shard.written_bytes;
     let images = shard.map.layers().filter(|layer| layer.kind == LayerKind::Image).count();
     let all_done = cost.tasks.iter().all(|count| *count > 0) && cost.collected > 0;
@@ -106,32 +108,10 @@ fn hot_page_gets_few_images_and_one_at_the_end() {
     assert_eq!((5, Some(&1)), (chains.iter().filter(|values| **values == 1).count(), chains.last()));
 }
 
-/// The first merge wears the tile out, so the second one is followed by an image of all its pages.
-#[test]
-fn merge_before_a_new_image_makes_no_images_of_single_pages() {
-    let (mut shard, limits) = (Shard::new(), Limits::DEFAULT);
-    let mut lsn = ORIGIN;
-    let mut images_of_band = || {
-        for _ in 0..=limits.level0_max {
-            for _ in 0..10 {
-                lsn = Lsn(lsn.0 + 1);
-                shard.open.put(key(7), lsn, ValueKind::Record, vec![1; 40]).unwrap();
-            }
-            shard.freeze();
-        }
-        while shard.compact(&limits) {}
-        let plan = shard.map.plan_read(key(7), lsn, Lsn::INVALID, &shard.indexes).unwrap();
-        assert_eq!(1, plan.value_count());
-        let band =
-            shard.map.layers().find(|layer| layer.kind == LayerKind::Delta && layer.lsns.through == lsn).unwrap();
-        shard.indexes.0[&band.id].values_of(key(7)).filter(|value| value.kind == ValueKind::Image).count()
-    };
-    assert_eq!([1, 0], [images_of_band(), images_of_band()]);
-}
-
 #[test]
 fn read_cost_does_not_grow_with_history() {
-    let limits = Limits { level0_max: 3, bands_max: 3, chain_max: 8, merge_layers_max: 8, ..UNGATHERED };
+    let limits =
+        Limits { level0_max: 3, bands_max: 3, chain_max: 8, values_per_page_max: 6, merge_layers_max: 8, ..UNGATHERED };
     let (once, ten_times) = (cost_of(15_000, &limits), cost_of(150_000, &limits));
     println!("1x: {once:?}\n10x: {ten_times:?}");
     let bound = f64::from(limits.level0_max + limits.bands_max + 1);

@@ -43,6 +43,7 @@ impl Shards {
             }
             Step::Compact => drop(shard.compact(&LIMITS)),
             Step::Gather => drop(shard.compact(&GATHERING)),
+            Step::Read(cost) => shard.read_cost = cost,
             Step::Collect { behind } => drop(shard.collect(Lsn(self.lsn.0.saturating_sub(behind)))),
         }
     }

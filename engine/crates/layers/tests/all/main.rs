@@ -14,4 +14,5 @@ mod index_memory;
 mod manifest;
 mod map;
 mod model;
+mod reasons;
 mod shape;

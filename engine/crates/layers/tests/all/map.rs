@@ -3,14 +3,20 @@
 use std::collections::BTreeSet;
 
 use layers::{
-    Choice, Edit, HashRange, Key, KeyRange, LayerDescription, LayerId, LayerKind, LayerMap, LayerWriter, Limits,
-    LsnRange, MapError, OpenLayer, PieceId, PlanError, PutError, ValueKind, choose, collect,
+    Choice, Edit, HashRange, Key, KeyRange, LayerDescription, LayerFacts, LayerId, LayerKind, LayerMap, LayerWriter,
+    Limits, LsnRange, MapError, OpenLayer, PieceId, PlanError, PutError, ValueKind, choose, collect,
 };
 use pgtypes::Lsn;
 
-use crate::support::{IndexMap, ORIGIN, Shard, identity, key};
+use crate::support::{IndexMap, MUCH_READ, ORIGIN, Shard, identity, key};
 
-fn layer(number: u64, kind: LayerKind, hashes: HashRange, after: u64, through: u64) -> LayerDescription {
+/// The facts of a shard whose layers are all read much.
+pub fn read_facts(map: &LayerMap) -> LayerFacts {
+    let read_costs = map.layers().map(|layer| (layer.id, MUCH_READ)).collect();
+    LayerFacts { read_costs, ..LayerFacts::new(identity(1).id.branch) }
+}
+
+pub fn layer(number: u64, kind: LayerKind, hashes: HashRange, after: u64, through: u64) -> LayerDescription {
     let lsns = LsnRange { after: Lsn(after), through: Lsn(through) };
     let id = identity(number).id;
     LayerDescription {
@@ -226,15 +232,12 @@ fn tiles_get_no_image_above_unmerged_layers() {
     map.apply(&add(&bands.collect::<Vec<_>>())).unwrap();
     let unmerged = LayerDescription { level: 0, ..layer(7, LayerKind::Delta, HashRange::ALL, 200, 300) };
     map.apply(&add(&[unmerged])).unwrap();
-    assert_eq!(Choice::Nothing, choose(&map, &Limits::DEFAULT, &BTreeSet::new(), &BTreeSet::new()));
+    assert_eq!(Choice::Images { keys: low.keys(), lsn: Lsn(200) }, choose(&map, &Limits::DEFAULT, &read_facts(&map)));
 
     let merged =
         [low, high].into_iter().zip(8..).map(|(hashes, number)| layer(number, LayerKind::Delta, hashes, 200, 300));
     map.apply(&Edit { remove: vec![whole(7)], add: merged.collect() }).unwrap();
-    assert_eq!(
-        Choice::Images { keys: low.keys(), lsn: Lsn(400) },
-        choose(&map, &Limits::DEFAULT, &BTreeSet::new(), &BTreeSet::new())
-    );
+    assert_eq!(Choice::Images { keys: low.keys(), lsn: Lsn(400) }, choose(&map, &Limits::DEFAULT, &read_facts(&map)));
 }
 
 /// A single lost object once stopped compaction of the whole shard: all reads became slower, and ingest waited for each layer.
@@ -243,7 +246,7 @@ fn lost_layer_blocks_only_its_own_tile() {
     use LayerKind::{Delta, Image};
     let chosen = |map: &LayerMap, lost: &[u64]| {
         let lost: BTreeSet<LayerId> = lost.iter().map(|number| id(*number)).collect();
-        match choose(map, &Limits::DEFAULT, &lost, &BTreeSet::new()) {
+        match choose(map, &Limits::DEFAULT, &LayerFacts { lost, ..read_facts(map) }) {
             Choice::Nothing => None,
             Choice::Merge(task) => Some((task.keys, task.layers.iter().map(|layer| layer.id).collect())),
             Choice::Images { keys, .. } => Some((keys, vec![])),

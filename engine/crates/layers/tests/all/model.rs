@@ -26,6 +26,7 @@ pub enum Step {
     Freeze,
     Compact,
     Gather,
+    Read(u64),
     Collect { behind: u64 },
 }
 
@@ -43,7 +44,7 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         let value = (0..length).map(|at| byte.wrapping_mul(at as u8 | 1)).collect();
         Step::Put { key: if key < KEYS { key } else { 0 }, kind, value, lsn_step }
     });
-    prop_oneof![30 => put, 1 => (1..50u64).prop_map(Step::Idle), 6 => Just(Step::Freeze), 4 => Just(Step::Compact), 4 => Just(Step::Gather), 1 => (0..60u64).prop_map(|behind| Step::Collect { behind })]
+    prop_oneof![30 => put, 1 => (1..50u64).prop_map(Step::Idle), 6 => Just(Step::Freeze), 4 => Just(Step::Compact), 4 => Just(Step::Gather), 1 => (0..4000u64).prop_map(Step::Read), 1 => (0..60u64).prop_map(|behind| Step::Collect { behind })]
 }
 
 #[derive(Default)]
@@ -112,6 +113,7 @@ proptest! {
                 Step::Freeze => shard.freeze(),
                 Step::Compact => drop(shard.compact(&LIMITS)),
                 Step::Gather => drop(shard.compact(&GATHERING)),
+                Step::Read(cost) => shard.read_cost = cost,
                 Step::Collect { behind } => drop(shard.collect(Lsn(lsn.0.saturating_sub(behind)))),
             }
         }

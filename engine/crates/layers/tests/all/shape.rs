@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use layers::{
-    Choice, Edit, Key, KeyRange, LayerDescription, LayerId, LayerKind, LayerMap, Limits, LsnRange, MergeTask, choose,
-    collect,
+    Choice, Edit, Key, KeyRange, LayerDescription, LayerFacts, LayerId, LayerKind, LayerMap, Limits, LsnRange,
+    MergeTask, choose, collect,
 };
 use pgtypes::Lsn;
 
-use crate::{soak::amount, support::identity};
+use crate::{map::read_facts, soak::amount, support::identity};
 
 /// Bytes that a page and a record take in a layer file, with their share of its index.
 const IMAGE_BYTES: u64 = 4000;
@@ -48,8 +48,8 @@ struct Simulated {
     contents: BTreeMap<LayerId, Contents>,
     /// The pages that exist.
     pages: BTreeSet<u32>,
-    /// Whether compaction is told which layers are self-contained.
-    knows_indexes: bool,
+    /// Whether reads pay for every compaction.
+    is_read: bool,
     next_number: u64,
     lsn: u64,
     random: u64,
@@ -78,7 +78,7 @@ impl Simulated {
             map: LayerMap::new(KeyRange::ALL, Lsn(1)),
             contents: BTreeMap::new(),
             pages: (0..pages).collect(),
-            knows_indexes: true,
+            is_read: false,
             next_number: 1,
             lsn: 1,
             random: 0x2545_F491_4F6C_DD1D,
@@ -211,8 +211,7 @@ impl Simulated {
                 held.records += newer.records;
                 held.images += newer.images;
                 held.chain = if newer.starts_page() { newer.chain } else { held.chain + newer.chain };
-                let factor = if task.is_in_worn_tile(page_key(*page)) { layers::HISTORY_CHAIN_FACTOR } else { 1 };
-                while held.chain > u64::from(task.chain_max * factor) {
+                while held.chain > u64::from(task.chain_max) {
                     held.chain =
                         held.chain.saturating_sub(u64::from(task.chain_max * layers::HISTORY_CHAIN_FACTOR)).max(1);
                     held.records -= 1;
@@ -263,13 +262,15 @@ impl Simulated {
         let is_so = |held: &Contents| {
             !held.is_empty() && held.values().filter(|held| !held.starts_page()).count() <= held.len() / 8
         };
-        self.contents.iter().filter(|(_, held)| self.knows_indexes && is_so(held)).map(|(layer, _)| *layer).collect()
+        self.contents.iter().filter(|(_, held)| is_so(held)).map(|(layer, _)| *layer).collect()
     }
 
     /// Compacts until there is nothing to do.
     fn compact(&mut self, limits: &Limits) {
         for _ in 0..10_000 {
-            let edit = match choose(&self.map, limits, &BTreeSet::new(), &self.self_contained()) {
+            let mut facts = LayerFacts { self_contained: self.self_contained(), ..read_facts(&self.map) };
+            facts.read_costs.retain(|_, _| self.is_read);
+            let edit = match choose(&self.map, limits, &facts) {
                 Choice::Nothing => return,
                 Choice::Merge(task) => self.merge(&task),
                 Choice::Images { keys, lsn } => Edit { add: self.images(keys, lsn), remove: vec![] },
@@ -307,9 +308,9 @@ struct Outcome {
 
 const RECORDS_PER_LAYER: u32 = 100;
 
-fn outcome(pages: u32, freezes: u32) -> Outcome {
+fn outcome(pages: u32, freezes: u32, is_read: bool) -> Outcome {
     let limits = LIMITS;
-    let mut simulated = Simulated::new(pages);
+    let mut simulated = Simulated { is_read, ..Simulated::new(pages) };
     let mut sums = [0.0; 3];
     let (mut visited_max, mut count) = (0, 0.0);
     for number in 0..freezes {
@@ -327,7 +328,7 @@ fn outcome(pages: u32, freezes: u32) -> Outcome {
     let write_amplification = simulated.written_bytes as f64 / simulated.ingested_bytes as f64;
     let outcome =
         Outcome { visited, visited_max, touched, values, write_amplification, layers: simulated.map.layers().count() };
-    println!("{pages} pages, {freezes} layers frozen: {outcome:?}");
+    println!("{pages} pages, {freezes} layers frozen, read: {is_read}: {outcome:?}");
     assert!(outcome.visited_max <= limits.level0_max + limits.bands_max + 1, "{outcome:?}");
     outcome
 }
@@ -340,9 +341,9 @@ fn times() -> &'static [u32] {
 /// In the shortest history each page is changed 200 times and gets about 16 new images. From there on the costs must not grow.
 #[test]
 fn read_cost_does_not_grow_with_history() {
-    let once = outcome(100, 200);
+    let once = outcome(100, 200, true);
     for &times in times() {
-        let longer = outcome(100, 200 * times);
+        let longer = outcome(100, 200 * times, true);
         assert!(longer.visited <= once.visited * 1.05, "{times} times: {longer:?}, once: {once:?}");
         assert!(longer.touched <= once.touched * 1.05, "{times} times: {longer:?}, once: {once:?}");
         assert!(longer.values <= once.values * 1.05, "{times} times: {longer:?}, once: {once:?}");
@@ -359,13 +360,26 @@ fn read_cost_does_not_grow_with_history() {
 #[test]
 fn layers_per_page_do_not_grow_with_data() {
     // Keeps the changes for each page constant: twice as many as bring each tile a new image.
-    let all: Vec<Outcome> = [1].iter().chain(times()).map(|times| outcome(100 * times, 24 * times)).collect();
+    let all: Vec<Outcome> = [1].iter().chain(times()).map(|times| outcome(100 * times, 24 * times, true)).collect();
     for pair in all.windows(2) {
         let (smaller, larger) = (&pair[0], &pair[1]);
         assert!(larger.touched <= smaller.touched * 1.05, "{larger:?}, a tenth: {smaller:?}");
         assert!(larger.values <= smaller.values * 1.05, "{larger:?}, a tenth: {smaller:?}");
         // Ten times the data adds two steps of the factor `band_ratio` + 1, and each step writes a value two or three times.
         assert!(larger.write_amplification <= smaller.write_amplification + 6.0, "{larger:?}, a tenth: {smaller:?}");
+    }
+}
+
+/// Most pages are read from the caches of computes. Their changes must cost less, and stay cheap enough for the first read.
+#[test]
+fn unread_pages_are_written_less_often() {
+    for (pages, freezes) in [(100, 1000), (1000, 2000)] {
+        let [unread, read] = [false, true].map(|is_read| outcome(pages, freezes, is_read));
+        assert!(unread.write_amplification <= read.write_amplification * 0.8, "{unread:?} {read:?}");
+        assert!(
+            unread.values <= f64::from(LIMITS.chain_max) && unread.layers <= read.layers * 2,
+            "{unread:?} {read:?}"
+        );
     }
 }
 
@@ -404,31 +418,24 @@ fn bulk(mut simulated: Simulated, pages: u32, passes: u32, change: Held) -> Bulk
     Bulk { written, touched, values }
 }
 
-/// Compares bulk work on `tiles` tiles with the same where compaction does not know which layers are self-contained.
-fn assert_bulk_saves(share: f64, tiles: u32, is_load: bool, change: Held) {
-    let pages = tiles * PAGES_PER_TILE;
-    let [blind, knowing] = [false, true].map(|knows_indexes| {
-        let (existing, passes) = if is_load { (8, 1) } else { (pages, 4) };
-        bulk(Simulated { knows_indexes, ..Simulated::new(existing) }, pages, passes, change)
-    });
-    println!("{tiles} tiles, {change:?}: {blind:?}, with indexes {knowing:?}");
-    assert!(knowing.written <= blind.written * (1.0 - share), "{knowing:?} {blind:?}");
-    assert!(knowing.touched <= blind.touched * 1.05 && knowing.values <= 16.0, "{knowing:?} {blind:?}");
-}
-
 /// COPY fills a page with one record that starts it, and a second one for the rest of its rows.
 #[test]
-fn loaded_pages_are_written_less_often() {
+fn loaded_pages_are_written_less_than_four_times() {
     for &tiles in amount(&[8, 30][..], &[8, 30, 80]) {
-        assert_bulk_saves(0.15, tiles, true, Held { records: 1, images: 1, chain: 2 });
+        let load = bulk(Simulated::new(8), tiles * PAGES_PER_TILE, 1, Held { records: 1, images: 1, chain: 2 });
+        println!("a load of {tiles} tiles: {load:?}");
+        assert!(load.written < 4.0 && load.touched <= 1.05, "{load:?}");
     }
 }
 
-/// An update of a fifth of the rows gives each page 24 records, so that the first merge makes an image of it.
+/// An update of a fifth of the rows gives each page 24 records. An image for each such page would write three times their bytes.
 #[test]
-fn pages_with_images_of_their_own_do_not_wear_their_tile() {
+fn updated_pages_are_written_less_than_six_times() {
     for tiles in [8, 30] {
-        assert_bulk_saves(0.15, tiles, false, Held { records: 24, images: 0, chain: 24 });
+        let pages = tiles * PAGES_PER_TILE;
+        let update = bulk(Simulated::new(pages), pages, 4, Held { records: 24, images: 0, chain: 24 });
+        println!("updates of {tiles} tiles: {update:?}");
+        assert!(update.written < 6.0 && update.values <= f64::from(LIMITS.chain_max), "{update:?}");
     }
 }
 
@@ -446,20 +453,4 @@ fn change_in_one_tile_writes_no_layers_elsewhere() {
     assert!(simulated.written_layers < tiles + 100, "{} layers for {tiles} tiles", simulated.written_layers);
     let (visited, touched, _) = simulated.read(5000, Lsn(simulated.lsn));
     assert!(visited <= LIMITS.level0_max + 2 && touched == 1, "{visited} {touched}");
-}
-
-/// A burst of changes leaves a tile with one large band. Until the tile gets a new image, reads of its pages apply many records.
-#[test]
-fn tile_gets_its_image_after_writes_stop() {
-    let mut simulated = Simulated::new(2 * PAGES_PER_TILE);
-    for _ in 0..5 {
-        simulated.freeze(400, |simulated| simulated.random(PAGES_PER_TILE));
-        simulated.compact(&LIMITS);
-    }
-    for _ in 0..5 {
-        simulated.freeze(1, |_| PAGES_PER_TILE + 50);
-        simulated.compact(&LIMITS);
-    }
-    let is_new = |layer: &LayerDescription| layer.kind == LayerKind::Image && layer.lsns.through > Lsn(1);
-    assert!(simulated.map.layers().any(|layer| is_new(layer) && layer.keys.contains(page_key(0))));
 }

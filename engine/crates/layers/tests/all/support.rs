@@ -1,18 +1,21 @@
 //! A page server in memory, for tests of this crate: layer files are byte vectors, and redo appends bytes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use layers::{
     Choice, Edit, Entry, FinishedLayer, HEADER_BYTES, HashRange, Index, Indexes, Key, LayerDescription, LayerError,
-    LayerFile, LayerId, LayerIdentity, LayerMap, LayerOutput, LayerWriter, Limits, Manifest, Merge, OpenLayer,
-    PlanError, ReadPlan, Retain, ShardGeneration, ShardId, Split, SplitWriter, Striping, TRAILER_BYTES, ValueKind,
-    choose, collect, image_keys,
+    LayerFacts, LayerFile, LayerId, LayerIdentity, LayerMap, LayerOutput, LayerWriter, Limits, Manifest, Merge,
+    OpenLayer, PlanError, ReadPlan, Retain, ShardGeneration, ShardId, Split, SplitWriter, Striping, TRAILER_BYTES,
+    ValueKind, choose, collect, image_keys,
 };
 use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgMajor, SystemId};
 use wal::{Fork, RelFileLocator};
 
 /// Position of an import, where the history of these tests begins.
 pub const ORIGIN: Lsn = Lsn(100);
+
+/// A cost of reads that pays for every compaction.
+pub const MUCH_READ: u64 = 1 << 40;
 
 /// Records do not make a page longer than this.
 const PAGE_BYTES_MAX: usize = 1024;
@@ -66,6 +69,8 @@ pub struct Shard {
     pub longer: usize,
     /// Bytes of all layers that were ever written.
     pub written_bytes: u64,
+    /// What reads are said to have spent on each layer.
+    pub read_cost: u64,
 }
 
 /// Identity of layer `number` of the first shard of these tests.
@@ -126,6 +131,7 @@ impl Shard {
             tasks: [0; 3],
             longer: 0,
             written_bytes: 0,
+            read_cost: 0,
         }
     }
 
@@ -247,7 +253,9 @@ impl Shard {
     pub fn compact(&mut self, limits: &Limits) -> bool {
         let first = self.next_identity();
         let self_contained = self.indexes.0.iter().filter(|(_, index)| index.is_self_contained());
-        match choose(&self.map, limits, &BTreeSet::new(), &self_contained.map(|(layer, _)| *layer).collect()) {
+        let self_contained = self_contained.map(|(layer, _)| *layer).collect();
+        let read_costs = self.files.keys().map(|layer| (*layer, self.read_cost)).collect();
+        match choose(&self.map, limits, &LayerFacts { self_contained, read_costs, ..LayerFacts::new(self.branch) }) {
             Choice::Nothing => return false,
             Choice::Merge(task) => {
                 assert!(task.layers.len() > 1 || task.layers[0].level == 0);

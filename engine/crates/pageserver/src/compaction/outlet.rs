@@ -97,6 +97,7 @@ impl Outlet {
 
 impl Owner {
     /// Serves an [`Outlet`] until it is dropped, and waits for the uploads of its layers. Adds each layer to the files and to `row`.
+    /// `kind` names the compaction in the metrics.
     ///
     /// # Errors
     /// There is no room although all layers so far are uploaded; or the process stops.
@@ -105,6 +106,7 @@ impl Owner {
         mut requests: UnboundedReceiver<Request>,
         room: &mut Reservation<'_>,
         row: &mut Vec<LayerDescription>,
+        kind: &'static str,
     ) -> Result<(), CompactionError> {
         let mut uploads: VecDeque<LayerDescription> = VecDeque::new();
         while let Some(request) = requests.next().await {
@@ -123,7 +125,7 @@ impl Owner {
                 }
                 Request::Finished(layer) => {
                     room.hand_over(layer.file_bytes);
-                    self.files.add_written(&layer);
+                    self.files.add_written(&layer, kind);
                     row.push(layer);
                     while !may_begin(&layer, &uploads)
                         && let Some(oldest) = uploads.pop_front()

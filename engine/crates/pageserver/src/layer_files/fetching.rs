@@ -178,6 +178,7 @@ impl LayerFiles {
                 entry.used = self.tick();
                 drop(entries);
                 self.count_local(bytes as i64);
+                self.metrics.count_written("fetch", bytes);
                 self.metrics.layer_loads.inc();
                 Ok(())
             }

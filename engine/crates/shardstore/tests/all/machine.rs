@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use layers::{LayerDescription, LayerId, LayerKind, Leases, Limits, ShardGeneration, ShardId};
+use layers::{LayerDescription, LayerFacts, LayerId, LayerKind, Leases, Limits, ShardGeneration, ShardId};
 use pgtypes::{FrameSummary, Instant, Lsn};
 use shardstore::{Answer, AttachError, Attaching, Change, End, Read, Request, ShardMachine, Step, Tending, Wait, Work};
 
@@ -165,8 +165,7 @@ fn history_stays_during_a_change_and_for_a_lease_period_after_it() {
     store.run(&mut parent);
     let mut tending = Tending::new(Leases::new(Instant(0), std::time::Duration::from_secs(10)), 100, &parent);
     let mut collects = |machine: &ShardMachine, second: u64| {
-        let work =
-            tending.next_work(machine, &Limits::DEFAULT, &BTreeSet::new(), &BTreeSet::new(), Instant(second * SECOND));
+        let work = tending.next_work(machine, &Limits::DEFAULT, &LayerFacts::default(), Instant(second * SECOND));
         matches!(work, Work::Collect { horizon: Lsn(900), .. })
     };
     assert!(collects(&parent, 10));

@@ -4,13 +4,12 @@
 
 use std::{
     cell::{Cell, OnceCell, Ref, RefCell},
-    collections::BTreeSet,
     fmt,
     rc::Rc,
     time::Duration,
 };
 
-use layers::{LayerDescription, LayerId, Leases, LsnRange, ShardGeneration, ShardId};
+use layers::{LayerDescription, LayerFacts, LayerId, Leases, LsnRange, ShardGeneration, ShardId};
 use pgtypes::{BranchId, FrameSummary, Instant, Lsn};
 use shardstore::{
     Answer, Branch, Change, Command, Durable, Lane, Read, Request, ShardMachine, ShardMap, Span, Step, Tending, Work,
@@ -334,7 +333,7 @@ impl Server {
         while !world.is_resting() || world.plan.compacts_to_the_end {
             let seen = self.machine().manifest().through;
             let now = Instant(world.tasks.now());
-            let work = tending.next_work(&self.machine(), &world.plan.limits, &BTreeSet::new(), &BTreeSet::new(), now);
+            let work = tending.next_work(&self.machine(), &world.plan.limits, &LayerFacts::new(self.branch), now);
             self.is_compaction_idle.set(matches!(work, Work::Nothing));
             let (made, edit, horizon) = match work {
                 Work::Nothing => {
