@@ -180,17 +180,32 @@ def test_wal_stays_while_a_safekeeper_lacks_it(shared: SharedCluster) -> None:
 
 
 def test_a_new_slot_gets_its_wal_back_and_keeps_it(shared: SharedCluster) -> None:
-    """A physical slot begins at the last checkpoint. Safekeepers do not know it, and would remove its WAL after the next one."""
+    """A physical slot begins at the last checkpoint, and its reader at the start of that segment. Safekeepers do not know the slot,
+    and would remove its WAL after the next checkpoint.
+    """
     with shared.turn() as cluster:
         primary = shared.cold_start()
         with primary.connect() as connection:
+            dropped_segment(cluster, primary)
+            connection.execute("select pg_logical_emit_message(true, 'before the checkpoint', repeat('x', 65536))")
             connection.execute("checkpoint")
-            start = dropped_segment(cluster, primary)
+            start = position(connection) // cluster.segment_bytes * cluster.segment_bytes
+            dropped_segment(cluster, primary)
+            assert is_hole(cluster, primary, start)
 
             connection.execute("select pg_create_physical_replication_slot('late', true, true)")
             write_burst(connection)
 
             wait_for("the slot's WAL", lambda: not is_hole(cluster, primary, start))
+            assert_keeps_wal(cluster, primary)
+
+
+def test_a_slot_without_a_saved_position_keeps_wal(shared: SharedCluster) -> None:
+    """The position at which its first reader has stopped reaches the slot's file only with the next checkpoint."""
+    with shared.turn() as cluster:
+        primary = shared.cold_start()
+        with primary.connect() as connection:
+            connection.execute("select pg_create_physical_replication_slot('unsaved', false, true)")
             assert_keeps_wal(cluster, primary)
 
 

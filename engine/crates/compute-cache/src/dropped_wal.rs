@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use compute_postgres::{FileRights, Futex, SharedArea, SharedBlocks, User};
+use compute_postgres::{FileRights, Futex, REPLICAS_SLOT, SharedArea, SharedBlocks, User};
 use compute_proposer::{Greeting, LinkError, ProposerView, read_tail};
 use metadata::Slot;
 use pgformat::{ControlFile, DatabaseState, parse_segment_file_name};
@@ -146,6 +146,8 @@ impl Dropper {
             return Ok(());
         }
         let of_slots = self.rights().and_then(|_rights| oldest_of_slots(&self.setup.pgdata))?;
+        // The reader of a physical slot begins at the start of a segment.
+        let of_slots = of_slots.map(|lsn| Lsn(lsn).floor(area.segment_bytes.load(Relaxed)).0);
         if let Some(lsn) = wanted.into_iter().chain(of_slots).min() {
             return self.fetch_from(lsn);
         }
@@ -300,12 +302,14 @@ impl Dropper {
     }
 }
 
-/// The oldest position that a slot keeps, as PostgreSQL has last saved it. Safekeepers know nothing of physical slots.
+/// The oldest position that a slot keeps, as PostgreSQL has last saved it; `None` without slots. Safekeepers know nothing of physical
+/// slots.
+///
+/// A slot without a saved position counts as `u64::MAX`: nothing is fetched for it, but it may have a position in memory.
 fn oldest_of_slots(pgdata: &Path) -> io::Result<Option<u64>> {
-    // A slot that is just being created or dropped may have no file.
-    let slots = fs::read_dir(pgdata.join("pg_replslot"))?.flatten();
-    let states = slots.filter_map(|entry| fs::read(entry.path().join("state")).ok());
-    Ok(states.filter_map(|state| Some(Slot::parse(&state).ok()?.restart_lsn?.0)).min())
+    let slots = fs::read_dir(pgdata.join("pg_replslot"))?.flatten().filter(|entry| entry.file_name() != REPLICAS_SLOT);
+    let saved = |slot: fs::DirEntry| Slot::parse(&fs::read(slot.path().join("state")).ok()?).ok()?.restart_lsn;
+    Ok(slots.map(|slot| saved(slot).map_or(u64::MAX, |lsn| lsn.0)).min())
 }
 
 /// Whether a punch discards dirty pages in PGDATA. If the file system writes them first, a punch saves nothing, and holds up

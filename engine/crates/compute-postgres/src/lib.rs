@@ -63,7 +63,7 @@ pub use crate::{
     deferred_files::SharedDeferred,
     file_rights::FileRights,
     isolation::{Isolation, IsolationChoice, dynamic_shared_memory_type, init_main, isolation_name},
-    local_standby::{LocalStandby, LocalStandbyError},
+    local_standby::{LocalStandby, LocalStandbyError, SLOT as REPLICAS_SLOT},
     postgres::{Ended, KillSwitch, Launch, LogTarget, Postgres, PostgresEvent, choose_isolation, postmaster_status},
     recount::Recount,
     shared_memory::remove_stale_shared_memory,

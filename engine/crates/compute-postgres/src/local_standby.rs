@@ -13,7 +13,7 @@ use wire::postgres::HotStandbyFeedback;
 use crate::session::{Session, SessionError, text, within};
 
 /// Name of the slot. `pg_replication_slots` shows it with its `xmin`.
-pub(crate) const SLOT: &str = "lakebase_replicas";
+pub const SLOT: &str = "lakebase_replicas";
 /// How long PostgreSQL may take for the login and all commands.
 const SESSION_MAX: Duration = Duration::from_secs(10);
 /// SQLSTATE for a slot that does not exist.
