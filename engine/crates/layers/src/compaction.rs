@@ -120,10 +120,12 @@ impl LayerFacts {
         LayerFacts { branch, ..LayerFacts::default() }
     }
 
-    /// Whether reads have spent as much on `layers` as it costs to write them again, with `further_bytes`.
+    /// Whether reads have spent as much on `layers` as it costs to write them again, with `further_bytes`. If all are inherited,
+    /// they must have spent [`INHERITED_FACTOR`] times as much: a branch that only reads would otherwise soon copy its parent.
     fn have_reads_paid(&self, layers: &[&LayerDescription], further_bytes: u64) -> bool {
         let spent: u64 = layers.iter().filter_map(|layer| self.read_costs.get(&layer.id)).sum();
-        spent >= further_bytes + layers.iter().map(|layer| layer.file_bytes).sum::<u64>()
+        let factor = if layers.iter().any(|layer| layer.id.branch == self.branch) { 1 } else { INHERITED_FACTOR };
+        spent >= factor * (further_bytes + layers.iter().map(|layer| layer.file_bytes).sum::<u64>())
     }
 }
 

@@ -66,6 +66,14 @@ fn bands_wait_for_a_fifth_one_or_for_reads() {
     }
 }
 
+#[test]
+fn a_branch_copies_inherited_layers_only_after_four_times_the_reads() {
+    for (cost_mb, expected) in [(479, "nothing"), (480, "images")] {
+        let facts = LayerFacts { branch: of_a_child().branch, ..reads_of(cost_mb) };
+        assert_eq!(expected, chosen(&map_of(1, &[10, 10]), &Limits::DEFAULT, &facts));
+    }
+}
+
 /// Each image stays for the length of the history, so reads alone must not bring one after each small change.
 #[test]
 fn reads_bring_no_image_above_few_changes() {
