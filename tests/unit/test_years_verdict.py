@@ -16,7 +16,6 @@ CASES: list[tuple[str, Callable[[int], float], bool]] = [
     ("seconds of a wake", lambda number: 0.5 + number / 1000, True),
     ("memory of demo-ps-0", lambda number: 16 * MIB + 10240 * number, True),
     ("memory of demo-ps-0", lambda number: 16 * MIB + min(6000 * number, 8 * MIB), False),
-    ("memory of demo-ps-0", lambda number: 16 * MIB + number % 17 * 1500 * number, False),
     ("files known", lambda number: min(number, 256), False),
     ("files layers", lambda number: 10 + number % 40, False),
     ("memory of operator", lambda number: 900 * MIB if number == 1999 else 60 * MIB, False),

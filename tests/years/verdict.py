@@ -26,16 +26,15 @@ TOLERANCES: Mapping[str, tuple[float, float]] = {
     # Other suites run beside this one.
     "seconds": (1.5, 0.5),
 }
-"""For each unit a factor and a summand: the typical value of the last tenth may exceed that of the second by both."""
+"""For each unit a factor and a summand: the median of the last tenth may exceed that of the second by both."""
 
-_PAGE_SERVER_MEMORY = "memory of demo-ps-0"
-FILLING_LATE: Mapping[str, float] = {_PAGE_SERVER_MEMORY: 8 << 20}
+FILLING_LATE: Mapping[str, float] = {"memory of demo-ps-0": 8 << 20}
 """A further summand for the page server's ring of changed rows (`shard/src/note_taker.rs`), which is full after 1,400 rounds."""
 
 
 @dataclass(frozen=True)
 class Trend:
-    """The typical values of one gauge in the second and in the last tenth."""
+    """The medians of one gauge in the second and in the last tenth."""
 
     gauge: str
     early: float
@@ -58,16 +57,13 @@ def trends(samples: Sequence[Sample]) -> list[Trend]:
     if not early:
         raise ValueError(f"{len(samples)} samples have no tenths")
     gauges = sorted({gauge for sample in (*early, *late) for gauge in sample})
-    return [Trend(gauge, _typical(early, gauge), _typical(late, gauge)) for gauge in gauges]
+    return [Trend(gauge, _median(early, gauge), _median(late, gauge)) for gauge in gauges]
 
 
-def _typical(samples: Sequence[Sample], gauge: str) -> float:
-    """Mostly the median. A time is measured only in some rounds. Any other gauge is missing if there was nothing to count."""
+def _median(samples: Sequence[Sample], gauge: str) -> float:
+    """A time is measured only in some rounds. Any other gauge is missing if there was nothing to count."""
     if gauge.startswith("seconds"):
         return statistics.median(sample[gauge] for sample in samples if gauge in sample)
-    if gauge == _PAGE_SERVER_MEMORY:
-        # What leaves its caches stays resident for up to a minute. A leak also raises the lowest samples.
-        return sorted(sample.get(gauge, 0) for sample in samples)[len(samples) // 10]
     return statistics.median(sample.get(gauge, 0) for sample in samples)
 
 
