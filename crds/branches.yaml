@@ -48,22 +48,22 @@ spec:
               expiresAfter:
                 maxLength: 64
                 minLength: 1
-                pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                  ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                  ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
+                  ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
+                  ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                 type: string
                 description: 'The branch and its data are deleted this long after its creation. You can change this until then. Unset:
                   never.'
                 x-kubernetes-validations:
                 - message: write 1s to 3650d, or leave it out for never
-                  rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+'))
-                    * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+
-                    ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0'
-                    + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000 && int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+'))
-                    * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+
-                    ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0'
-                    + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0
-                    + 0.5) <= 315360000000
+                  rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                    ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0 + double('0'
+                    + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?[sS]').find('[0-9.]+'))
+                    * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000 && int(double('0' + self.find('[0-9.]+
+                    ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?[dD]').find('[0-9.]+')) * 86400000.0 +
+                    double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+'))
+                    * 60000.0 + double('0' + self.find('[0-9.]+ ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
+                    ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000
               onCreateSQL:
                 description: SQL statements that the superuser runs once in the application's database, before any client can connect.
                 items:
@@ -271,21 +271,22 @@ spec:
                           as needed.
                         maxLength: 64
                         minLength: 1
-                        pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?)
-                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
-                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                        pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms)
+                          ?)?$
                         type: string
                         x-kubernetes-validations:
                         - message: write 10s to 1d
-                          rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                            ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 +
-                            double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
-                            ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >=
-                            10000 && int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                            ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 +
-                            double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
-                            ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <=
-                            86400000
+                          rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                            ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                            + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                            ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5)
+                            >= 10000 && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                            ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                            + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                            ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5)
+                            <= 86400000
                         default: 10min
                     type: object
                     x-kubernetes-validations:

@@ -833,21 +833,22 @@ spec:
                           as needed.
                         maxLength: 64
                         minLength: 1
-                        pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?)
-                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
-                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                        pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                          ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms)
+                          ?)?$
                         type: string
                         x-kubernetes-validations:
                         - message: write 10s to 1d
-                          rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                            ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 +
-                            double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
-                            ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >=
-                            10000 && int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                            ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 +
-                            double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
-                            ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <=
-                            86400000
+                          rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                            ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                            + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                            ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5)
+                            >= 10000 && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                            ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                            + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                            ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5)
+                            <= 86400000
                         default: 10min
                     type: object
                     x-kubernetes-validations:
@@ -888,33 +889,33 @@ spec:
                   sleepAfter:
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     description: 'The computes stop when the database was unused for this long. The next connection starts one, and
                       waits for it. Unset: never.'
                     x-kubernetes-validations:
                     - message: write at least 5s, or leave it out for never
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 5000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 5000
                   storageSleepAfter:
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     description: 'The page servers stop after the computes have slept this long. The safekeepers stop once no page server
                       of the lakebase or its branches runs. Needs `sleepAfter`. Unset: never.'
                     x-kubernetes-validations:
                     - message: write at least 5s, or leave it out for never
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 5000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 5000
                   monitoringRoles:
                     description: Roles whose sessions do not keep the lakebase awake. Their connections still wake it.
                     items:
@@ -1055,16 +1056,16 @@ spec:
                       node without another safekeeper.
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     x-kubernetes-validations:
                     - message: 'each restart of a node would cost a copy of the log: write at least 1min'
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 60000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 60000
                     default: 10min
                   resources:
                     description: Resource requests and limits of the container, as in a pod.
@@ -1332,22 +1333,22 @@ spec:
                   maxLoss:
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     description: Commits wait while the stream is further behind, so a standby loses no more, and is never a second
                       writer. 5s to 2min.
                     x-kubernetes-validations:
                     - message: 'write 5s to 2min: with less, commits would wait for each object, and a promotion waits this long'
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 5000 && int(double('0' + self.find('[0-9.]+
-                        ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+')) * 86400000.0 + double('0'
-                        + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+'))
-                        * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
-                        ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 120000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 5000
+                        && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 120000
                   keep:
                     description: 'Which backups are kept: the newest, and every backup that one of these fields selects. With no fields,
                       all are kept.'
@@ -1423,26 +1424,27 @@ spec:
                   renewAfter:
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     description: 'For a bucket with Object Lock: a layer is copied again at this age, in whole days, which renews its
                       lock.'
                     x-kubernetes-validations:
                     - message: write whole days, 1d to 3650d
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 86400000 && int(double('0'
-                        + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+'))
-                        * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+
-                        ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0'
-                        + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000 && int(double('0' + self.find('[0-9.]+
-                        ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+')) * 86400000.0 + double('0'
-                        + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+'))
-                        * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
-                        ?ms').find('[0-9.]+')) * 1.0 + 0.5) % 86400000 == 0
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 86400000
+                        && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000
+                        && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) % 86400000
+                        == 0
                   prune:
                     description: Set to false if the credentials cannot delete. Expired backups then remain until you run `lakebase
                       engine backup prune`.
@@ -1598,39 +1600,39 @@ spec:
                     description: How often changes are committed to the Iceberg tables.
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     x-kubernetes-validations:
                     - message: write 1s to 1h
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000 && int(double('0' + self.find('[0-9.]+
-                        ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+')) * 86400000.0 + double('0'
-                        + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+'))
-                        * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
-                        ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 3600000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000
+                        && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 3600000
                     default: 10s
                   keepFor:
                     description: How long replaced Iceberg files are kept. A query of the lake that runs longer may fail.
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     x-kubernetes-validations:
                     - message: write 10s to 30d
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 10000 && int(double('0' +
-                        self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+'))
-                        * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+
-                        ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0'
-                        + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 2592000000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 10000
+                        && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 2592000000
                     default: 1h
                   catalog:
                     description: 'An Iceberg REST catalog. Unset: readers open a table by its directory.'
@@ -1726,22 +1728,22 @@ spec:
                   history:
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     description: 'How far back you can branch or restore, such as `7d`. `status.history` shows the storage used. Unset:
                       a day. With `1s`, only `historySize` counts.'
                     x-kubernetes-validations:
                     - message: write 1s to 3650d
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000 && int(double('0' + self.find('[0-9.]+
-                        ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+')) * 86400000.0 + double('0'
-                        + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+'))
-                        * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
-                        ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000
+                        && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000
                   historySize:
                     description: The history also covers at least this much of the latest WAL, however old that is.
                     pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
@@ -1754,20 +1756,20 @@ spec:
                     description: How long the state before a restore is kept. A change applies to later restores.
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     x-kubernetes-validations:
                     - message: write 1s to 3650d
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000 && int(double('0' + self.find('[0-9.]+
-                        ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+')) * 86400000.0 + double('0'
-                        + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+'))
-                        * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
-                        ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000
+                        && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000
                     default: 1d
                 type: object
                 default:
@@ -1780,21 +1782,21 @@ spec:
                     description: How long the primary must be unreachable before a failover begins.
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     x-kubernetes-validations:
                     - message: 'every hiccup would be a failover: write at least 500ms'
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 500
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 500
                     - message: 'that is no failover: write at most 10min'
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 600000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 600000
                     default: 1500ms
                 type: object
                 default:
@@ -1812,20 +1814,20 @@ spec:
                     description: How long it stays open.
                     maxLength: 64
                     minLength: 1
-                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
-                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[wW]|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[dD]|days?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[hH]|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?)
+                      ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:[sS]|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
                     x-kubernetes-validations:
                     - message: write 5min to 7d
-                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
-                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
-                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
-                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 300000 && int(double('0' +
-                        self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+'))
-                        * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+
-                        ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0'
-                        + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 604800000
+                      rule: int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 300000
+                        && int(double('0' + self.find('[0-9.]+ ?[wW]').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?[dD]').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?[hH]').find('[0-9.]+')) * 3600000.0
+                        + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
+                        ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 604800000
                     default: 1h
                   timeZone:
                     description: Such as `Europe/Berlin`.

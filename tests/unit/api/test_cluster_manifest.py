@@ -82,11 +82,7 @@ def test_a_manifest_survives_being_written_and_read() -> None:
         ("pageServers.shards", 0, "spec.pageServers.shards: 0 is too small: write at least 1"),
         ("pageServers.shards", 257, "spec.pageServers.shards: 257 is too large: write at most 256"),
         ("compute.replicas", -1, "spec.compute.replicas: -1 is too small: write at least 0"),
-        (
-            "compute.cache.size",
-            "10GB",
-            "spec.compute.cache.size: '10GB' is no size: write a number and Ki, Mi, Gi",
-        ),
+        ("compute.cache.size", "10GB", "spec.compute.cache.size: '10GB' is no size: write 10Gi (powers of 1024)"),
         ("compute.cache.size", 10, "spec.compute.cache.size: 10 is no size: write a number and Ki, Mi, Gi"),
         ("compute.cache.size", "512m", "spec.compute.cache.size: '512m' is no size: write a number and Ki, Mi, Gi"),
         ("compute.resources.limits", {"cpu": "two"}, "spec.compute.resources.limits.cpu: 'two' is no number of"),
@@ -478,7 +474,7 @@ def test_defaults_are_a_whole_cluster() -> None:
         ("maintenance", {"window": "0 2 * * SAT", "timezone": "UTC"}, "did you mean timeZone?"),
         ("roles", [{"name": "shop", "createDB": True}], "did you mean createdb?"),
         ("bootstrap.initdb", {"postInitSql": []}, "did you mean postInitSQL?"),
-        ("standby", {"from": yaml.safe_load(EXAMPLE)["spec"]["objectStorage"]["url"]}, "standby.from lies within"),
+        ("standby", {"from": yaml.safe_load(EXAMPLE)["spec"]["objectStorage"]["url"]}, "standby.from is this"),
         ("compute", {"autoscale": {"memory": {"min": "64Mi", "max": "1Gi"}}}, "less than the 128MB"),
     ],
 )
@@ -488,3 +484,10 @@ def test_likely_slips_are_named(path: str, value: object, text: str) -> None:
     cast("dict[str, dict[str, object]]", document["spec"])["objectStorage"].pop("endpoint", None)
 
     assert text in problems_of(document)[0]
+
+
+def test_a_standbys_stream_may_share_a_bucket_with_its_pages() -> None:
+    """Earlier releases accepted this, and `objectStorage.url` cannot be changed afterwards."""
+    spec = {"objectStorage": {"url": "s3://west"}, "standby": {"from": "s3://west/from-east"}}
+
+    assert ClusterSpec.model_validate(spec).standby is not None

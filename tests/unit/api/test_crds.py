@@ -109,7 +109,7 @@ def test_durations_that_the_operator_refuses_are_refused_by_the_api_server(
 
 def test_rules_read_durations_as_the_operator_does() -> None:
     """A rule that took `ms` for `m` would let a value pass that the operator then refuses."""
-    for text, meant in cases("durations"):
+    for text, meant in (*cases("durations"), ("1W1D1H1m1S", "694861000")):
         assert meant == "refused" or eval(SELF_MS, {"self": Self(text), "double": float}) == int(meant), text
 
 

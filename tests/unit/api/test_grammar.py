@@ -45,6 +45,13 @@ def test_manifests_and_commands_read_a_duration_alike(text: str, meant: str) -> 
             assert read(text) == int(meant)
 
 
+def test_manifests_take_capital_units_but_for_the_one_that_may_be_months() -> None:
+    """Regression: commands took `3H`, and manifests did not."""
+    assert parse_duration("1W1D3H1S") == parse_duration("8d3h1s")
+    with pytest.raises(ValueError, match="is no duration"):
+        parse_duration("3M")
+
+
 @given(st.integers(1, 1000), st.sampled_from(("ms", "s", "m", "h", "d", "w")))
 def test_printed_durations_are_read_again(count: int, unit: str) -> None:
     """People copy from the status into manifests."""
@@ -63,6 +70,10 @@ def test_printed_durations_are_read_again(count: int, unit: str) -> None:
         ("0 3 * * * ", ("2026-12-28T03", "2026-12-29T03")),
         ("0 3 * * SAT-SUN", ("2027-01-02T03", "2027-01-03T03", "2027-01-09T03")),
         ("0 3 * * sun-sun", ("2027-01-03T03", "2027-01-10T03")),
+        ("0 3 * * Saturday", ("2027-01-02T03", "2027-01-09T03")),
+        ("0 3 * * FRI-MON", ("2026-12-28T03", "2027-01-01T03", "2027-01-02T03", "2027-01-03T03", "2027-01-04T03")),
+        ("0 3 * * saturday-Sunday,Wednesday", ("2026-12-30T03", "2027-01-02T03", "2027-01-03T03", "2027-01-06T03")),
+        ("0 3 1 December-FEB *", ("2027-01-01T03", "2027-02-01T03", "2027-12-01T03")),
     ],
 )
 def test_schedules_are_read_as_cron_reads_them(schedule: str, due: tuple[str, ...]) -> None:

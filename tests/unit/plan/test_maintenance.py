@@ -76,7 +76,7 @@ def test_the_window_follows_the_local_clock(now: str, opens: str) -> None:
         ({"window": "continuous"}, "write minute, hour"),
         ({"window": "0 25 * * *"}, "hour"),
         ({"duration": "1min"}, "5min to 7d"),
-        ({"timeZone": "europe/berlin"}, "case matters"),
+        ({"window": "0 2 * * FRI-MON/2"}, "day-of-week"),
         *(({"timeZone": it}, "is no time zone") for it in ("Berlin", "Europe", "+01:00", "localtime", "", "A/../b")),
     ],
 )
@@ -84,6 +84,12 @@ def test_a_mistake_in_the_window_is_named(written: dict[str, str], advice: str) 
     """A window that is misread would restart members at noon."""
     with pytest.raises(ManifestError, match=advice):
         demo(maintenance=WINDOW | written)
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin"])
+def test_the_case_of_a_time_zone_does_not_matter(zone: str) -> None:
+    """Regression: `utc` was refused."""
+    assert demo(maintenance=WINDOW | {"timeZone": zone.lower()}) == demo(maintenance=WINDOW | {"timeZone": zone})
 
 
 @pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")

@@ -407,9 +407,11 @@ class ClusterSpec(Model):
     @classmethod
     def _apart_from_the_stream(cls, value: ObjectStorage, info: ValidationInfo) -> ObjectStorage:
         standby: Standby | None = info.data.get("standby")
-        if standby is not None and info.context != ACCEPTED and value.contains(standby.storage):
+        if standby is None or info.context == ACCEPTED:
+            return value
+        if value.contains(standby.storage) and standby.storage.contains(value):
             raise ValueError(
-                f"spec.standby.from lies within {value.url!r}: write the other lakebase's backup.to.url there, "
+                "spec.standby.from is this place, too: write the other lakebase's backup.to.url there, "
                 "and here another place for the standby's own pages"
             )
         return value

@@ -40,14 +40,14 @@ _BYTES_ALONE_MIN = 1_000_000
 _SIZE = f"{_NUMBER}([KMGTPE]i|[kMGTPE]|{_EXPONENT})|[0-9]{{7,}}([0-9]{{3}}m)?"
 _UNIT = re.compile("[KMGTPE]i$|[kMGTPEmun]$")
 _DURATION_UNITS = (
-    ("week", "w|weeks?", 604_800_000),
-    ("day", "d|days?", 86_400_000),
-    ("hour", "h|hrs?|hours?", 3_600_000),
+    ("week", "[wW]|weeks?", 604_800_000),
+    ("day", "[dD]|days?", 86_400_000),
+    ("hour", "[hH]|hrs?|hours?", 3_600_000),
     ("minute", "m|mins?|minutes?", 60_000),
-    ("second", "s|secs?|seconds?", 1000),
+    ("second", "[sS]|secs?|seconds?", 1000),
     ("millisecond", "ms", 1),
 )
-"""Name, spellings and milliseconds of each unit, in the order in which a duration has them."""
+"""Name, spellings and milliseconds of each unit, in the order in which a duration has them. `M` might mean months."""
 _DURATION = re.compile(
     "".join(rf"(?:([0-9]{{1,12}}(?:\.[0-9]{{1,6}})?) ?(?:{spellings}) ?)?" for _, spellings, _ in _DURATION_UNITS)
 )
@@ -77,7 +77,11 @@ def parse_size(written: object) -> int:
     """
     text = str(written) if isinstance(written, int) and not isinstance(written, bool) else written
     if not isinstance(text, str) or re.fullmatch(_SIZE, text) is None:
-        raise ValueError(f"{written!r} is no size: write a number and Ki, Mi, Gi or Ti, as in 20Gi")
+        advice = "write a number and Ki, Mi, Gi or Ti, as in 20Gi"
+        # PostgreSQL means powers of 1024 by `GB`, and clouds often mean powers of 1000.
+        if found := re.fullmatch(f"{_NUMBER} ?([KMGT])i?B", str(text), re.IGNORECASE):
+            advice = f"write {found[1]}{found[2].upper()}i (powers of 1024)"
+        raise ValueError(f"{written!r} is no size: {advice}")
     unit = _UNIT.search(text)
     number, times = (text[: unit.start()], _UNITS[unit[0]]) if unit else (text, 1)
     return min(math.ceil(Fraction(number) * times), _QUANTITY_MAX)
@@ -235,7 +239,7 @@ DurationMs = Annotated[
 # One term for each unit: the API server needs a bound on a rule's cost, which a loop over matches does not have.
 _SELF_AMOUNTS_MS = (
     f"double('0' + self.find('[0-9.]+ ?{start}').find('[0-9.]+')) * {unit_ms}.0"
-    for start, (_, _, unit_ms) in zip(("w", "d", "h", "m([^s]|$)", "s", "ms"), _DURATION_UNITS, strict=True)
+    for start, (_, _, unit_ms) in zip(("[wW]", "[dD]", "[hH]", "m([^s]|$)", "[sS]", "ms"), _DURATION_UNITS, strict=True)
 )
 SELF_MS = f"int({' + '.join(_SELF_AMOUNTS_MS)} + 0.5)"
 """A CEL expression for the milliseconds of the duration `self`."""

@@ -1,9 +1,10 @@
 """Schedules in manifests: the five fields of cron, a name such as `@daily`, or `continuous`. Knows no clock."""
 
 import re
+from contextlib import suppress
 from datetime import UTC, datetime
-from functools import lru_cache
-from zoneinfo import ZoneInfo
+from functools import cache, lru_cache
+from zoneinfo import ZoneInfo, available_timezones
 
 from cronsim import CronSim, CronSimError
 
@@ -21,6 +22,8 @@ _NAMED = {
 """As in crontab(5). The `@` may be left out, since YAML needs quotes for it."""
 SCHEDULE_PATTERN = f" *({CONTINUOUS}|@?({'|'.join(_NAMED)})|{_FIELD}( +{_FIELD}){{4}}) *"
 CRON_PATTERN = SCHEDULE_PATTERN.replace(f"{CONTINUOUS}|", "")
+_MONTHS = "january february march april may june july august september october november december"
+_WEEKDAYS = "sunday monday tuesday wednesday thursday friday saturday"
 _CONTINUOUS_MS = 60_000
 _CACHE_MAX = 4096
 """Size of the cache of `next_ms`. Each round of each lakebase with backups asks for the same two times."""
@@ -38,16 +41,14 @@ def check_cron(schedule: str) -> str:
 
 
 def check_time_zone(name: str) -> str:
-    """Returns the name of a zone of the IANA database. Raises: ValueError, which says what to write."""
-    advice = f"{name!r} is no time zone: write a name such as Europe/Berlin, America/New_York or UTC (case matters)"
+    """Returns the name of a zone as the IANA database spells it. Raises: ValueError, which says what to write."""
     # A system's folder of zones also has files such as `localtime`, whose meaning differs between machines.
-    if not name[:1].isupper():
-        raise ValueError(advice)
-    try:
-        ZoneInfo(name)
-    except (KeyError, ValueError, OSError) as error:
-        raise ValueError(advice) from error
-    return name
+    if name[:1].isupper():
+        with suppress(KeyError, ValueError, OSError):
+            return ZoneInfo(name).key
+    if (found := _zones_by_lower_case().get(name.lower())) is None:
+        raise ValueError(f"{name!r} is no time zone: write a name such as Europe/Berlin, America/New_York or UTC")
+    return found
 
 
 def local_time(unix_ms: int, time_zone: str) -> str:
@@ -59,8 +60,13 @@ def _checked(schedule: str, pattern: str, advice: str) -> str:
     if re.fullmatch(pattern, schedule) is None:
         raise ValueError(f"{schedule!r}: {advice}")
     fields = _NAMED.get(schedule.strip(" @"), schedule.strip())
-    # Sunday is both 0 and 7, and a range must not fall.
-    fields = re.sub("(?<!SUN)(?<!0)-SUN", "-7", fields, flags=re.IGNORECASE)
+    if fields != CONTINUOUS:
+        # The spaces stay as they are: a schedule that is spelt otherwise would count as a change of the manifest.
+        *first, months, gap, weekdays = re.split("( +)", fields)
+        # Sunday is both 0 and 7, and a range must not fall.
+        weekdays = re.sub("(?<!SUN)(?<!0)-SUN", "-7", _shortened(weekdays, _WEEKDAYS), flags=re.IGNORECASE)
+        months = _unwrapped(_shortened(months, _MONTHS), _MONTHS)
+        fields = "".join([*first, months, gap, _unwrapped(weekdays, _WEEKDAYS)])
     try:
         next_ms(fields, 0)
     except CronSimError as error:
@@ -68,6 +74,29 @@ def _checked(schedule: str, pattern: str, advice: str) -> str:
     except StopIteration as error:
         raise ValueError(f"{schedule!r} is never due: {advice}") from error
     return fields
+
+
+def _shortened(field: str, names: str) -> str:
+    """Writes `Sat` for `Saturday`."""
+    return re.sub(names.replace(" ", "|"), lambda found: found[0][:3], field, flags=re.IGNORECASE)
+
+
+def _unwrapped(field: str, names: str) -> str:
+    """Writes `FRI-sat,sun-MON` for `FRI-MON`. A falling range with a step stays, and is refused."""
+    order = [name[:3] for name in names.split()]
+
+    def rising(item: str) -> str:
+        start, _, end = item.lower().partition("-")
+        is_falling = start in order and end in order and order.index(start) > order.index(end)
+        return item.replace("-", f"-{order[-1]},{order[0]}-") if is_falling else item
+
+    return ",".join(map(rising, field.split(",")))
+
+
+@cache
+def _zones_by_lower_case() -> dict[str, str]:
+    """Reads hundreds of files, so it is asked only about names that are not found as they are."""
+    return {name.lower(): name for name in available_timezones() if name[:1].isupper()}
 
 
 @lru_cache(_CACHE_MAX)
