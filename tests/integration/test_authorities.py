@@ -24,7 +24,7 @@ from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.certificates import Authority, next_change
-from lakebase_operator.platform.kubernetes.signatures import certificates_in
+from lakebase_operator.platform.kubernetes.signatures import certificates_in, root_key_id
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.client_tls import common_name
 from lakebase_operator.resources.kubernetes.meta import Owner, metadata
@@ -295,6 +295,38 @@ def test_a_company_may_have_any_common_kind_of_authority(tmp_path: Path, options
             assert bytes.fromhex(signer.root_key_id).hex(":") == read.split()[-1].lower()
 
     asyncio.run(whole())
+
+
+@pytest.mark.parametrize("extensions", ["", "keyUsage=keyCertSign"])
+def test_a_company_authority_needs_no_basic_constraints(tmp_path: Path, extensions: str) -> None:
+    """`openssl x509 -req -signkey` makes such roots, and libpq trusts them. Regression: they were refused."""
+    root, key, request, more = (tmp_path / name for name in ("company.pem", "company.key", "request", "more"))
+    more.write_text(extensions)
+    assert openssl("req", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=company", "-keyout", key, "-out", request)
+    signing = ["-in", request, "-key", key, "-out", root]
+    # Since 3.2, openssl makes version 1 only with this option.
+    if extensions or not openssl("req", "-x509v1", *signing):
+        assert openssl("x509", "-req", *signing, *(["-extfile", more] if extensions else []))
+    data = {name: base64.b64encode(it.read_bytes()).decode() for name, it in (("tls.crt", root), ("tls.key", key))}
+
+    async def whole() -> None:
+        async with scene(tmp_path) as found:
+            await found.authority.load(COMPANY)
+            found.store.write(f"{SECRETS}/company", {"kind": "Secret", "data": data, "metadata": {}})
+            shown, _ = await found.issue()
+
+            # libpq does not ask for `-x509_strict`.
+            assert openssl("verify", "-purpose", "sslserver", "-CAfile", root, "-untrusted", shown, shown)
+
+    asyncio.run(whole())
+
+
+def test_a_root_is_identified_although_its_name_is_in_latin_1(tmp_path: Path) -> None:
+    """Old roots have such names, which `cryptography` cannot read. Regression: the authorities below them were refused."""
+    (tmp_path / "old").write_text("[req]\nstring_mask=default\ndistinguished_name=name\n[name]\n")
+    company(tmp_path, "subjectKeyIdentifier=0102030405060708", options=f"-newkey ed25519 -config {tmp_path}/old")
+
+    assert root_key_id((tmp_path / "company.pem").read_text()) == "0102030405060708"
 
 
 @pytest.mark.parametrize("key", ["its own", "another", "none"])

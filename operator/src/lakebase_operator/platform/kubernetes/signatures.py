@@ -40,8 +40,7 @@ class Issuer:
     def load(cls, certificate: str, key: str) -> Self:
         """Reads the first certificate of a file, and its key. Both may come from a user."""
         parsed = parse(certificate)
-        constraints = _extension(parsed, x509.BasicConstraints)
-        if constraints is None or not constraints.ca:
+        if not _is_authority(parsed):
             raise ValueError("it is not the certificate of an authority")
         try:
             private_key = _private_key(key)
@@ -110,8 +109,20 @@ def root_key_id(chain: str) -> str:
         identifiers += [signed_by.key_identifier or b"", serial.to_bytes((serial.bit_length() + 7) // 8)]
     if (own := _extension(last, x509.SubjectKeyIdentifier)) is not None:
         identifiers.append(own.digest)
+    if found := next((it.hex() for it in identifiers if len(it) in _KEY_ID_BYTES), ""):
+        return found
+    # Only now, because the library cannot read a name in Latin-1, as old roots may have.
     name = ", ".join(f"{part.rfc4514_attribute_name}={part.value}" for part in last.issuer)
-    return next((it.hex() for it in identifiers if len(it) in _KEY_ID_BYTES), digest(f"issuer={name}"))
+    return digest(f"issuer={name}")
+
+
+def _is_authority(certificate: x509.Certificate) -> bool:
+    """As OpenSSL's `X509_check_ca`: `openssl x509 -req -signkey` makes roots without basic constraints, and libpq trusts them."""
+    if (constraints := _extension(certificate, x509.BasicConstraints)) is not None:
+        return constraints.ca
+    if (usage := _extension(certificate, x509.KeyUsage)) is not None:
+        return usage.key_cert_sign
+    return certificate.version is x509.Version.v1 and certificate.subject == certificate.issuer
 
 
 def _private_key(text: str) -> _Key:
