@@ -4,6 +4,8 @@ import json
 import os
 import shlex
 import signal
+import subprocess
+import sys
 import time
 import zipfile
 from collections.abc import Iterator, Mapping
@@ -312,3 +314,27 @@ def test_backup_is_refused_for_a_branch_and_without_a_place_for_it(cluster: Clus
     assert "`backup` works only on a lakebase" in cluster.type("backup pr-1", 1)
     assert "demo has no backup destination" in cluster.type("backup demo --prove", 1)
     assert naming.ANNOTATION_REQUEST not in annotations(cluster.objects[DEMO])
+
+
+def test_a_session_fixture_may_choose_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
+    """Regression: the helper ignored the fixture's KUBECONFIG, and would have made branches in the shell's cluster."""
+    cluster.add_branch("pr-1", READY)
+    (tmp_path / "test_it.py").write_text(f"""
+import os, pytest
+from lakebase._run import RUN
+
+@pytest.fixture(scope="session", autouse=True)
+def kind(pytestconfig):
+    os.environ.update(KUBECONFIG={os.environ["KUBECONFIG"]!r}, PYTHONHOME="/nowhere", PATH="/nowhere")
+    pytestconfig.option.lakebase = "kubernetes:shop/demo"
+
+def test_it(pytestconfig):
+    assert pytestconfig.stash[RUN]._calls.find("pr-1").name == "pr-1"
+""")
+
+    ran = subprocess.run(
+        [sys.executable, "-m", "pytest", "--lakebase=kubernetes:other/none"],
+        cwd=tmp_path, env=os.environ | {"KUBECONFIG": "/nonexistent"}, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+
+    assert " 1 passed" in ran.stdout, ran.stdout

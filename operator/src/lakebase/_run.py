@@ -1,7 +1,7 @@
 """One run of pytest, as pytest's own process sees it: the branches that are in use, and the way to the helper process.
 
-pytest imports this module in every run. The helper is started only when a branch is needed, but with the environment and the
-directory that pytest had before its first test.
+pytest imports this module in every run. The helper is started only when a branch is needed, but in the directory that pytest
+had before its first test. `helper_environment` says which variables it gets.
 """
 
 import json
@@ -9,7 +9,7 @@ import os
 import secrets
 import tempfile
 import threading
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict
 from typing import TYPE_CHECKING, cast
@@ -36,18 +36,10 @@ class Run:
 
     def __init__(self, config: pytest.Config) -> None:
         shared: dict[str, str] | None = getattr(config, "workerinput", {}).get(_SHARED)
-        option: str | None = config.getoption("lakebase")
-        self._settings = RunSettings(
-            id=shared["id"] if shared else secrets.token_hex(4),
-            file=shared["file"] if shared else f"{tempfile.gettempdir()}/lakebase-seed-{secrets.token_hex(8)}",
-            main_pid=int(shared["pid"]) if shared else os.getpid(),
-            is_main=shared is None,
-            directory=str(config.invocation_params.dir),
-            where=option or config.getini("lakebase"),
-            base=str(config.invocation_params.dir if option else config.rootpath),
-            is_superuser_seed=config.getini("lakebase_superuser_seed"),
-        )
-        self._arguments, self._environment = [json.dumps(asdict(self._settings))], dict(os.environ)
+        self._config, self._first_environment = config, dict(os.environ)
+        self._id = shared["id"] if shared else secrets.token_hex(4)
+        self._file = shared["file"] if shared else f"{tempfile.gettempdir()}/lakebase-seed-{secrets.token_hex(8)}"
+        self._main_pid, self._is_main = int(shared["pid"]) if shared else os.getpid(), shared is None
         self._started: Helper | None = None
         self._has_ended = threading.Event()
         self._watcher = threading.Thread(target=self._wait_for_seed, name="lakebase", daemon=True)
@@ -57,8 +49,7 @@ class Run:
 
     def share(self, worker_input: dict[str, object]) -> None:
         """Tells a worker of pytest-xdist about the run."""
-        settings = self._settings
-        worker_input[_SHARED] = {"id": settings.id, "file": settings.file, "pid": str(settings.main_pid)}
+        worker_input[_SHARED] = {"id": self._id, "file": self._file, "pid": str(self._main_pid)}
         if self._watcher.ident is None:
             self._watcher.start()
 
@@ -92,7 +83,7 @@ class Run:
         if self._watcher.ident is not None:
             self._watcher.join()
         try:
-            if self._settings.is_main and self._has_seed():
+            if self._is_main and self._has_seed():
                 self._helper().call("end_run")
         finally:
             if self._started is not None:
@@ -108,11 +99,27 @@ class Run:
 
     def _helper(self) -> Helper:
         if self._started is None:
-            self._started = Helper(self._arguments, self._environment)
+            environment = helper_environment(self._first_environment, SYSTEM.environ)
+            self._started = Helper([json.dumps(asdict(self._settings()))], environment)
         return self._started
 
+    def _settings(self) -> RunSettings:
+        """They are read late, because a session's fixture may start a lakebase and name it in the option."""
+        config = self._config
+        option: str | os.PathLike[str] | None = config.getoption("lakebase")
+        return RunSettings(
+            id=self._id,
+            file=self._file,
+            main_pid=self._main_pid,
+            is_main=self._is_main,
+            directory=str(config.invocation_params.dir),
+            where=str(option or config.getini("lakebase")),
+            base=str(config.invocation_params.dir if option else config.rootpath),
+            is_superuser_seed=config.getini("lakebase_superuser_seed"),
+        )
+
     def _has_seed(self) -> bool:
-        return SYSTEM.access(self._settings.file, SYSTEM.F_OK)
+        return SYSTEM.access(self._file, SYSTEM.F_OK)
 
     def _wait_for_seed(self) -> None:
         """A process with workers runs no test, and needs a helper only to renew the seed."""
@@ -120,6 +127,20 @@ class Run:
             if self._has_seed():
                 self._helper()
                 return
+
+
+def helper_environment(first: Mapping[str, str], now: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that pytest began with, and those that fixtures have set since, such as KUBECONFIG and keys.
+
+    What was removed is kept, and so is what the helper needs to start: Python's and the loader's variables, PATH and HOME.
+    """
+    found = {**first, **{name: it for name, it in now.items() if not name.startswith(("PYTHON", "LD_"))}}
+    if "PATH" in first and found["PATH"] != first["PATH"]:
+        found["PATH"] += f":{first['PATH']}"
+    # Another home usually only isolates the tests, unless it names a cluster.
+    if "HOME" in first and not SYSTEM.access(f"{found['HOME']}/.kube/config", SYSTEM.F_OK):
+        found["HOME"] = first["HOME"]
+    return found
 
 
 class _CallsInHelper:
