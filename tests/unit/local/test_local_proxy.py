@@ -6,6 +6,7 @@ import socket
 import struct
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -340,6 +341,9 @@ def test_clients_wait_longer_for_a_wake(tmp_path: Path, monkeypatch: pytest.Monk
             writer.write(START)
             await asyncio.sleep(0.3)
             assert (it.files.forwarded() or it.files.wanted()).waiting == 1
+            # The wake has ended, but the primary does not take the first offer.
+            await it.set([replace(it.a.target, socket=f"{it.a.target.socket}.absent")], [])
+            await asyncio.sleep(0.3)
             await it.set([it.a.target], [])
             assert await named == "a"
 

@@ -168,9 +168,13 @@ class LocalProxy(Proxy):
         except ValueError as error:
             _log.error("%s", error)
             return
+        if wanted.why.startswith(WAKING):
+            self._wait_seconds = _WAKE_SECONDS
+        elif not (self._waiting or self._offered):
+            # Not before the clients of a wake are served: a busy primary may miss the first offer.
+            self._wait_seconds = _WAIT_SECONDS
         if wanted != self._targets:
             self._targets = wanted
-            self._wait_seconds = _WAKE_SECONDS if wanted.why.startswith(WAKING) else _WAIT_SECONDS
             primary = next(iter(wanted.read_write), None)
             read_only, draining = tuple(wanted.read_only), tuple(wanted.draining)
             self.route(Route(primary, read_only, wanted.is_fenced, wanted.is_asleep, wanted.why, draining))
