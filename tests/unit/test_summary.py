@@ -16,6 +16,7 @@ from lakebase_operator.api.maintenance import MaintenanceStatus
 from lakebase_operator.api.status import Condition
 from lakebase_operator.api.stream import StandbyStatus, StreamStatus, failed_promotion_text
 from lakebase_operator.api.survival import Survives
+from lakebase_operator.cli.local.status_observed import is_outage
 from lakebase_operator.cli.views.summary import summary_text
 from lakebase_operator.plan.model import Observed, Stored
 from lakebase_operator.plan.reports import ComputeReport, LastReport
@@ -150,9 +151,10 @@ def test_disk_filling() -> None:
 
 def test_a_full_disk_is_an_outage_before_a_safekeeper_needs_space() -> None:
     """Regression: an idle lakebase was called healthy while inserts failed."""
-    text = shown(replace(seen(), measured=Measured(free_bytes={"demo-sk-0": 0})))
+    full = replace(seen(), measured=Measured(free_bytes={"demo-sk-0": 0}))
 
-    assert text.startswith("demo accepts no writes\n  problem     The disk is full.")
+    assert shown(full).startswith("demo accepts no writes\n  problem     The disk is full.")
+    assert is_outage(full, summarize(full))
 
 
 def test_backup_failed() -> None:
@@ -195,6 +197,7 @@ def test_a_move_to_the_standby_has_one_notice(reason: str, verb: str) -> None:
 
     assert [it.command for it in summarize(replace(moved, access=access)).notices] == [verb]
     assert "fence --release" in shown(seen(*effects, phase="Fenced"))
+    assert not is_outage(moved, summarize(moved)), "a script that moves a lakebase goes on after `status`"
 
 
 def test_every_documented_reason_has_words() -> None:

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from lakebase_operator.__main__ import main
+from lakebase_operator.cli.local.up import with_place_for_up
+from lakebase_operator.platform.local import manifests
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.known_directories import default_directory, remember, remembered
@@ -52,6 +54,17 @@ def test_the_lakebase_above_is_deleted_only_by_name(project: Path, capsys: pytes
 
     assert f"down --delete-data --dir {project}/.lakebase`" in capsys.readouterr().err
     assert Directory(project / ".lakebase").exists
+
+
+@pytest.mark.parametrize(("name", "is_here"), [("shop", False), ("wiki", True)])
+def test_the_manifest_of_another_lakebase_is_brought_up_here(project: Path, name: str, is_here: bool) -> None:
+    """Regression: `up -f` refused it, and advised deleting the lakebase above."""
+    file = Path("cluster.yaml")
+    file.write_text(manifests.DEFAULT.replace("demo", name))
+
+    taken = with_place_for_up(lambda directory, **_: int(directory.root.parent == Path.cwd()), None, file=file)
+
+    assert taken == is_here
 
 
 @pytest.mark.parametrize("whose", ["project", "user"])

@@ -170,3 +170,18 @@ def test_rules_of_access_that_an_earlier_release_took_count_after_an_upgrade(tmp
 
     assert read_manifest(directory).spec.postgres.hba == (line,)
     assert declare(directory, demo()) == 2
+
+
+@pytest.mark.parametrize(("stored", "running", "kept"), [(18, 18, 18), (18, 17, 17), (17, 18, 17)])
+def test_a_manifest_without_a_major_keeps_the_one_in_force(
+    tmp_path: Path, stored: int, running: int, kept: int
+) -> None:
+    """Regression: after a plain `up`, which takes 18, any such manifest left the lakebase in need of attention."""
+    directory = Directory(tmp_path)
+    directory.create(Settings("demo", Engine("", "", "", ""), ""))
+    declare(directory, demo(postgres={"majorVersion": stored}))
+    write_status(directory, None, ClusterStatus(postgres_major=running))
+
+    declare(directory, demo())
+
+    assert read_manifest(directory).spec.postgres.major_version == kept

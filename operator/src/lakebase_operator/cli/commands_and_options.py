@@ -29,6 +29,7 @@ _TIMES = "'10 minutes ago', '2026-12-22 08:00+01:00', '2026-12-22 08:00 Europe/B
 _MOMENT = f"the name of a restore point, {_TIMES}"
 _WHERE = "directory of the lakebase (the nearest .lakebase, here or above)"
 _DIR = option("--dir root", "D", _WHERE, type=_DIRECTORY, default=default_directory)
+_DIR_IF_GIVEN = option("--dir root", "D", _WHERE, type=_DIRECTORY)
 _BRANCH = option("--branch", "NAME", "run the command on this branch instead of the lakebase")
 _NAMESPACE = option("-n --namespace", "NAMESPACE", "the lakebase's namespace (default: the kubeconfig's)")
 _JSON = option("--json as_json", "", "print JSON")
@@ -169,10 +170,10 @@ def plugin() -> Program:
 
 
 def _local() -> list[click.Command]:
-    on, anywhere = _Platform(is_local=True), "local.directories:with_any"
+    on = _Platform(is_local=True)
     member = Argument(["member"], metavar="primary|random|NAME")
     up = [
-        _DIR,
+        _DIR_IF_GIVEN,
         option("-f --file", "FILE", "manifest: a LakebaseCluster, Branches, Databases, or several", type=_FILE),
         option("--object-storage", "URL", "where pages are stored (default: file://DIR/objects)", type=value("url")),
         option("--port", "N", "port for read-write connections; read-only connections use N+1", type=value("port")),
@@ -212,7 +213,7 @@ def _local() -> list[click.Command]:
         Verb(
             "up",
             "Start a lakebase, or apply changes to a running one, and wait until it is available",
-            [anywhere, "local.up:bring_up"],
+            ["local.up:with_place_for_up", "local.up:bring_up"],
             up,
             epilog="Without -f, an existing lakebase keeps its last manifest, and a new one has a primary, "
             "a replica, three safekeepers and a page server, with the newest PostgreSQL that is installed "
@@ -247,7 +248,7 @@ def _local() -> list[click.Command]:
             "down",
             "Stop the lakebase and its branches; the data is kept for the next `up`",
             ["local.down:down"],
-            [option("--dir root", "D", _WHERE, type=_DIRECTORY), delete],
+            [_DIR_IF_GIVEN, delete],
             epilog="--delete-data takes no lakebase above the current directory, unless --dir names it.",
         ),
     ]

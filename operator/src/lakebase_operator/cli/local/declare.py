@@ -32,6 +32,8 @@ def declare(directory: Directory, declared: LakebaseCluster) -> int:
             # As with `kubectl apply`, a manifest that omits `fenced` does not release a fence.
             spec = declared.spec.model_copy(update={"fenced": known.spec.fenced})
             declared = declared.model_copy(update={"spec": spec})
+        if "major_version" not in declared.spec.postgres.model_fields_set:
+            declared = _with_major_in_force(directory, declared, known.spec.postgres.major_version)
         if problems := _forbidden_changes(directory, known.spec, declared.spec):
             raise NotReady("\n  ".join(["the manifest makes a change that is not allowed:", *problems]))
         # A new generation has failed entries tried again at once. Their cause may have been mended with SQL.
@@ -41,6 +43,15 @@ def declare(directory: Directory, declared: LakebaseCluster) -> int:
     write_durably(directory.manifest_file, document.model_dump_json(by_alias=True, exclude_defaults=False, indent=1))
     wake(directory.supervisor.listener)
     return generation
+
+
+def _with_major_in_force(directory: Directory, declared: LakebaseCluster, major: int) -> LakebaseCluster:
+    """Keeps the stored major if it is the one that runs. A plain `up` stores the newest, which is not a manifest's default."""
+    with suppress(StatusUnreadable):
+        if present_status(directory).postgres_major == major:
+            postgres = declared.spec.postgres.model_copy(update={"major_version": major})
+            return declared.model_copy(update={"spec": declared.spec.model_copy(update={"postgres": postgres})})
+    return declared
 
 
 def _forbidden_changes(directory: Directory, before: ClusterSpec, after: ClusterSpec) -> list[str]:

@@ -37,7 +37,7 @@ def print_status(directory: Directory, *, as_json: bool, watch: bool, verbose: b
         print(json_of(stopped(directory, found) if has_ended else found))
         return int(has_ended)
     with asyncio.Runner() as runner:
-        return int(_observe(directory, runner, watch=watch, verbose=verbose) is Weight.OUTAGE or has_ended)
+        return int(_observe(directory, runner, watch=watch, verbose=verbose) or has_ended)
 
 
 def local_summary(directory: Directory, found: Situation) -> Summary:
@@ -48,8 +48,13 @@ def local_summary(directory: Directory, found: Situation) -> Summary:
     return replace(summary, rows=(*summary.rows, Row("web page", address))) if address else summary
 
 
-def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbose: bool) -> Weight | None:
-    """Returns the weight of the last headline."""
+def is_outage(found: Situation, summary: Summary) -> bool:
+    """Whether `status` exits with 1. A fence is none, also that of a planned move: a person has asked for it."""
+    return summary.weight is Weight.OUTAGE and found.status.phase != "Fenced"
+
+
+def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbose: bool) -> bool:
+    """Returns whether the last picture has shown an outage."""
     # Imported late: the members' clients take longer to load than `--json` takes to run.
     import_aiohttp_for_members()
     from lakebase_operator.platform.local.observe import Observer
@@ -59,7 +64,7 @@ def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbo
     family = Family(directory)
     platform = Observer(directory, family)
     console, measurements = Console(highlight=False), Measurements()
-    weight: Weight | None = None
+    is_out = False
     if not console.is_terminal:
         # Scripts parse the output by line, so rows must not wrap.
         console.width = _ROW_CHARACTERS
@@ -73,7 +78,7 @@ def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbo
         )
 
     def render(*, is_first: bool) -> RenderableType:
-        nonlocal weight
+        nonlocal is_out
         family.refresh()
         has_ended = is_stopped(directory)
         # Before the observation, whose own session would count as a connection.
@@ -84,8 +89,8 @@ def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbo
             # Omit conditions and members: the summary says that nothing runs.
             status = stopped(directory, observed.stored.status).model_copy(update={"conditions": ()})
             observed = replace(observed, stored=replace(observed.stored, status=status), members={})
-        summary = local_summary(directory, situation(directory, observed, manifest.spec, measured))
-        weight = summary.weight
+        summary = local_summary(directory, found := situation(directory, observed, manifest.spec, measured))
+        is_out = is_outage(found, summary)
         text = summary_text(summary, console.width if console.is_terminal else None)
         return Group(text, Text(), picture(from_observed(observed), _ports(observed))) if verbose else text
 
@@ -94,7 +99,7 @@ def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbo
         show(console, render, _PASSING, lambda seconds: runner.run(asyncio.sleep(seconds)), watch=watch)
     finally:
         runner.run(platform.close())
-    return weight
+    return is_out
 
 
 def _ports(observed: Observed) -> dict[str, int]:

@@ -15,7 +15,6 @@ from lakebase_operator.cli.local.status import ANSWER_SECONDS, VERB, Answer, Que
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.state_files import present_status
-from lakebase_operator.summary.explanations import Weight
 from lakebase_operator.summary.situation import Situation
 
 _log = logging.getLogger("lakebase.operator")
@@ -58,7 +57,7 @@ class StatusServer:
 
     async def _answer(self, question: Question) -> Answer | None:
         # Imported late: the operator starts sooner without rich.
-        from lakebase_operator.cli.local.status_observed import local_summary
+        from lakebase_operator.cli.local.status_observed import is_outage, local_summary
         from lakebase_operator.cli.views.status import json_of
         from lakebase_operator.cli.views.summary import summary_text
 
@@ -71,7 +70,7 @@ class StatusServer:
         summary = local_summary(directory, replace(found, access=access))
         text = summary_text(summary, question.width)
         styles = [(span.start, span.end, str(span.style)) for span in text.spans]
-        return Answer(text.plain, styles, int(summary.weight is Weight.OUTAGE))
+        return Answer(text.plain, styles, int(is_outage(found, summary)))
 
 
 def _bound(path: Path) -> socket.socket:

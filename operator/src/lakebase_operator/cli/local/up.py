@@ -5,6 +5,7 @@ An interrupted first `up` removes what it created. An interrupted later `up` sto
 
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -39,7 +40,7 @@ from lakebase_operator.platform.local.engine import Engine, NotReady, find_engin
 from lakebase_operator.platform.local.extension_switch import check_extensions, restart_operator, with_extensions
 from lakebase_operator.platform.local.files import clear
 from lakebase_operator.platform.local.interrupts import held, unwrapped
-from lakebase_operator.platform.local.known_directories import forget, remember
+from lakebase_operator.platform.local.known_directories import DEFAULT, default_directory, forget, remember
 from lakebase_operator.platform.local.lakehouse import check_copied_lakehouse, check_lakehouse
 from lakebase_operator.platform.local.manifests import Wish, read_wish
 from lakebase_operator.platform.local.operator_version import check_operator_version
@@ -57,6 +58,16 @@ from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import present_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
+
+
+def with_place_for_up(verb: Callable[..., int], root: Path | None, *, file: Path | None, **options: object) -> int:
+    """Runs `up` on the directory of `--dir`, or on the nearest lakebase unless the file describes one of another name."""
+    directory = Directory.named(found := root or default_directory())
+    # A pipe can be read only once.
+    may_differ = root is None and found != DEFAULT and file is not None and file.is_file()
+    if may_differ and read_wish(directory, file).manifest.metadata.name != directory.settings().name:
+        directory = Directory.named(DEFAULT)
+    return verb(directory, file=file, **options)
 
 
 def bring_up(
