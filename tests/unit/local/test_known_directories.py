@@ -3,11 +3,11 @@
 import json
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from lakebase_operator.__main__ import main
-from lakebase_operator.cli.local.up import with_place_for_up
 from lakebase_operator.platform.local import manifests
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
@@ -57,14 +57,16 @@ def test_the_lakebase_above_is_deleted_only_by_name(project: Path, capsys: pytes
 
 
 @pytest.mark.parametrize(("name", "is_here"), [("shop", False), ("wiki", True)])
-def test_the_manifest_of_another_lakebase_is_brought_up_here(project: Path, name: str, is_here: bool) -> None:
+def test_the_manifest_of_another_lakebase_is_brought_up_here(
+    project: Path, name: str, is_here: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Regression: `up -f` refused it, and advised deleting the lakebase above."""
-    file = Path("cluster.yaml")
-    file.write_text(manifests.DEFAULT.replace("demo", name))
+    Path("cluster.yaml").write_text(manifests.DEFAULT.replace("demo", name))
+    monkeypatch.setattr("lakebase_operator.cli.local.up.bring_up", start := Mock(return_value=0))
 
-    taken = with_place_for_up(lambda directory, **_: int(directory.root.parent == Path.cwd()), None, file=file)
+    assert main(["local", "up", "-f", "cluster.yaml"]) == 0
 
-    assert taken == is_here
+    assert start.call_args.args[0].root.parent == (Path.cwd() if is_here else project)
 
 
 @pytest.mark.parametrize("whose", ["project", "user"])
