@@ -406,6 +406,54 @@ def test_later_changes_of_other_columns_and_added_columns_stay(lakebase: LocalLa
     assert outcome["tables"][0]["conflictingRows"][0].keys() == {"reason", "before", "after"}
 
 
+def test_inserted_rows_stay_if_later_commits_use_their_added_columns(lakebase: LocalLakebase, app: Connection) -> None:
+    """The table of `--except` is younger than the first mistake, and the printed statements do what `--apply` does.
+
+    Regressions: the revert of a later update made a row the first mistake's again, so it was deleted with a later value in an
+    added column. A foreign key to such a column was not checked, and `--sql` looked for nulls there. A list of transactions
+    that included their own revert brought the wrong rows back.
+    """
+    commit(app, "CREATE TABLE users (id int PRIMARY KEY, plan text); CREATE TABLE p (id int PRIMARY KEY)")
+    commit(app, "CREATE TABLE bag (v text); CREATE TABLE queue (id int PRIMARY KEY, pos int UNIQUE, seen bool)")
+    commit(app, "INSERT INTO queue SELECT n, n FROM generate_series(1, 3) n")
+    # These rows can go back only in one order, and one in the middle gets a later change.
+    shifting = [f"UPDATE queue SET pos = pos + 1 WHERE id = {row}" for row in (3, 2, 1)]
+    inserting = "INSERT INTO users VALUES (1), (2); INSERT INTO p VALUES (1); INSERT INTO bag VALUES ('a')"
+    first = commit(app, inserting, *shifting)
+    commit(
+        app,
+        "ALTER TABLE users ADD city text; ALTER TABLE bag ADD n int DEFAULT 7; ALTER TABLE p ADD code int DEFAULT 7 UNIQUE",
+        "CREATE TABLE c (code int REFERENCES p (code)); INSERT INTO c VALUES (7)",
+    )
+    second = commit(app, "CREATE TABLE copied AS TABLE users; UPDATE users SET plan = 'paid'", *shifting)
+    commit(app, "UPDATE users SET city = 'Oslo' WHERE id = 1; UPDATE queue SET seen = true WHERE id = 2")
+    everything = (
+        " UNION ALL ".join(f"SELECT '{it}', t::text FROM {it} t" for it in ("users", "p", "bag", "queue"))
+        + " ORDER BY 1, 2"
+    )
+    expected = [("p", "(1,7)"), *(("queue", it) for it in ("(1,1,)", "(2,2,t)", "(3,3,)")), ("users", "(1,,Oslo)")]
+    arguments = (first, second, "--except=copied")
+
+    statements = stored(lakebase).command("revert", *arguments, "--sql").stdout
+    with superuser(lakebase) as connection:
+        connection.execute(statements.removesuffix("COMMIT;\n").encode())
+        reviewed = rows(connection, everything)
+        connection.execute("ROLLBACK")
+    told = lakebase.command("revert", *arguments, "--apply", "--skip-conflicts", "--json").stdout
+    own = str(json.loads(told)["revertedBy"])
+    again = stored(lakebase).command(
+        "revert", second, own, "--except=copied", "--apply", "--skip-conflicts", check=False
+    )
+
+    assert (reviewed, rows(app, everything)) == (expected, expected)
+    assert "INSERT" not in statements
+    assert conflicts_of(told) == {
+        "public.p": {(None, "other rows refer to it by c_code_fkey")},
+        "public.users": {(None, "a later transaction wrote the same values")},
+    }
+    assert f"transaction {own} is the revert of transaction {second}" in again.stderr
+
+
 # Every comparison of two keys draws a number from the sequence `comparisons`.
 COUNTED_KEYS = """
 CREATE SEQUENCE comparisons;

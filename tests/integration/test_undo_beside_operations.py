@@ -150,14 +150,22 @@ def split(lakebase: LocalLakebase) -> None:
 
 
 def restore(lakebase: LocalLakebase) -> None:
-    """The restore keeps one mistake, without its WAL, and discards another, whose ID a later transaction gets."""
-    kept, run = make_mistake(lakebase, "kept"), plainly(lakebase)
+    """The restore keeps one mistake, without its WAL, and discards another, whose ID a later transaction gets.
+
+    The rows that a preview has kept are still used for a mistake that the restore has kept, and never for a discarded one.
+    """
+    previewed, kept, run = make_mistake(lakebase, "previewed"), make_mistake(lakebase, "kept"), plainly(lakebase)
     with lakebase.connect() as connection:
         # After a restore, IDs continue with the next page of pg_xact, here at 32,768. The commands use fewer than 500.
         connection.execute("DO $$ BEGIN WHILE txid_current() < 32768 + 500 LOOP COMMIT; END LOOP; END $$")
     lost = make_mistake(lakebase, "lost")
+    for mistake in (previewed, lost):
+        run("revert", mistake.xid)
     lakebase.restore(kept.after)
 
+    assert "looking for the rows" not in run("revert", previewed.xid, "--apply")[1]
+    with lakebase.connect() as connection:
+        assert value(connection, "SELECT array_agg(id ORDER BY id) FROM previewed WHERE id IN (6, 7, 8)") == [6, 7]
     undo(lakebase, run, kept, has_wal=False)
     for arguments, cause in {
         ("psql", "--at", lost.before, "-c", "SELECT 1"): "left by the restore",

@@ -71,7 +71,7 @@ def find_changed_rows(live: Session, steps: Steps, is_lost: str) -> None:
 
 
 def merge_rows(live: Confined, steps: Steps, *, has_lost: bool) -> None:
-    """Merges the updates that need it, and fills the added columns of rows that come back. has_lost: some rows had moved."""
+    """Merges the updates that need it, and fills the added columns of the other steps. has_lost: some rows had moved."""
     table, keeps_columns = steps.table, bool(steps.added or steps.kept)
     if has_lost or keeps_columns:
         taken = {it.name for it in table.columns if it in steps.reverted or (it.is_generated and it not in steps.added)}
@@ -88,6 +88,12 @@ def merge_rows(live: Confined, steps: Steps, *, has_lost: bool) -> None:
             ) WHERE s.conflict IS NULL AND {IS_UPDATE} AND ({keeps_columns} OR s.is_merged)
         """
         live.run(merging)
+    if steps.added:
+        # Other rows may refer to an added column of a row that is deleted.
+        live.run(f"""
+            UPDATE {steps.name} s SET new = (SELECT ROW(t.*)::{table.name} FROM ONLY {table.name} t WHERE t.ctid = s.place)
+            WHERE s.conflict IS NULL AND s.was IS NULL
+        """)
     if added := _read_added(live, steps):
         settings = ", ".join(f"old.{it.name} = {it.filling}" for it in added)
         as_owner(

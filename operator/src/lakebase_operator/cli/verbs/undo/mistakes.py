@@ -65,11 +65,15 @@ def search_branches(
     log: PrimaryShell,
     excepted: Sequence[str],
 ) -> tuple[Findings, Changes]:
-    """Compares the branches before and after a transaction. stack: closes their sessions. log: can read the transaction's WAL."""
+    """Compares the branches before and after a transaction.
+
+    stack: closes their sessions. log: can read the transaction's WAL. excepted: may name tables that did not exist then.
+    """
     end, holder = timeline.end, timeline.holder(timeline.end.lsn)
     blocks = partial(written_blocks, person, log, shells[1], end)
     database, changes = _search_databases(holder, person, end, shells, stack, blocks)
-    left_out = excepted_tables(changes.before, changes.after, excepted)
+    existing = [it for it in excepted if find_excepted(changes.before, changes.after, it)]
+    left_out = excepted_tables(changes.before, changes.after, existing)
     tables = tuple(table for table in changes.tables if table.oid not in left_out)
     problems = list(changes.obstacles)
     for table in changes.unseen:
@@ -151,15 +155,25 @@ def excepted_tables(before: Session, after: Session, names: Sequence[str]) -> se
     """Returns the OIDs of the tables of `--except`, with all their partitions and children."""
     found: set[int] = set()
     for name in names:
-        query = f"SELECT coalesce(to_regclass({literal(name)}), to_regclass({literal(f'public.{name}')}))::oid"
-        if "." in name:
-            query = f"SELECT to_regclass({literal(name)})::oid"
-        if not (oids := after.texts(query) or before.texts(query)):
-            raise CommandFailed(f"--except: no table {name} existed at that moment: write it as SCHEMA.TABLE")
+        if (oid := find_excepted(before, after, name)) is None:
+            raise unknown_excepted(name)
         family = f"""
             WITH RECURSIVE family (oid) AS (
-              SELECT {int(oids[0])}::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = oid
+              SELECT {oid}::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = oid
             ) TABLE family
         """
         found.update(map(int, (*before.texts(family), *after.texts(family))))
     return found
+
+
+def find_excepted(before: Session, after: Session, name: str) -> int | None:
+    """Returns the OID of a table of `--except`; None if neither session has it."""
+    query = f"SELECT coalesce(to_regclass({literal(name)}), to_regclass({literal(f'public.{name}')}))::oid"
+    if "." in name:
+        query = f"SELECT to_regclass({literal(name)})::oid"
+    return next(map(int, after.texts(query) or before.texts(query)), None)
+
+
+def unknown_excepted(name: str) -> CommandFailed:
+    """Returns the error for a table of `--except` that was not found."""
+    return CommandFailed(f"--except: no table {name} existed at that moment: write it as SCHEMA.TABLE")

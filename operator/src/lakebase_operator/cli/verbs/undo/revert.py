@@ -18,7 +18,15 @@ from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.customer import Customer, customer_text, take_back_customer
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
 from lakebase_operator.cli.verbs.undo.logins import reserve_branch
-from lakebase_operator.cli.verbs.undo.mistakes import Findings, Mistake, plan_mistake, rows_in_branches, search_branches
+from lakebase_operator.cli.verbs.undo.mistakes import (
+    Findings,
+    Mistake,
+    find_excepted,
+    plan_mistake,
+    rows_in_branches,
+    search_branches,
+    unknown_excepted,
+)
 from lakebase_operator.cli.verbs.undo.outcome import Outcome, outcome_text, why_not_applied
 from lakebase_operator.cli.verbs.undo.past import Declared, ThrowAways
 from lakebase_operator.cli.verbs.undo.previews import (
@@ -148,6 +156,8 @@ class _Search:
     _shell: PrimaryShell | None = None
     _superuser: tuple[Findings, Session] | None = None
     _past: ExitStack = field(default_factory=ExitStack)
+    _excepted: set[str] = field(default_factory=set[str])
+    """The tables of `--except` that were found so far. One of the transactions may have created or dropped a table."""
 
     @property
     def shell(self) -> PrimaryShell:
@@ -208,6 +218,11 @@ class _Search:
         count = len(self.timelines)
         person.progress(f"looking for the rows of transaction {end.xid}{f' ({stage + 1} of {count})' * (count > 1)}")
         findings, changes = search_branches(past, person, timeline, shells, log, self.choices.excepted)
+        for name in self.choices.excepted:
+            if name in self._excepted or find_excepted(changes.before, changes.after, name):
+                self._excepted.add(name)
+            elif timeline is self.timelines[-1]:
+                raise unknown_excepted(name)
         plan = self._plan(stage, findings)
         for shell in shells if plan else ():
             adopt_labels(self.superuser(findings), shell, findings.database)
@@ -236,6 +251,7 @@ def _load(
     present: Present, mistakes: Sequence[Mistake], records: Sequence[Records], notes: Sequence[Note]
 ) -> list[Stage]:
     """Fills the tables of steps with the rows that no earlier run has taken back. Raises: CommandFailed if there are none."""
+    _refuse_own_reverts(mistakes, notes)
     live, stages, remarks = present.live, list[Stage](), list[str]()
     for stage, (mistake, own) in enumerate(zip(mistakes, records, strict=True)):
         end, earlier = mistake.timeline.end, list[Note]()
@@ -269,6 +285,19 @@ def _load(
     for remark in remarks:
         present.person.remark(remark)
     return stages
+
+
+def _refuse_own_reverts(mistakes: Sequence[Mistake], notes: Sequence[Note]) -> None:
+    """Raises: CommandFailed if one transaction is the revert of another, which would be skipped while its rows return."""
+    xids = {it.timeline.end.xid for it in mistakes}
+    for mistake in mistakes:
+        end = mistake.timeline.end
+        for steps in mistake.plan:
+            if (note := latest_note(notes, end.xid, steps.table.oid, end.lsn)) and note.by_transaction in xids:
+                raise CommandFailed(
+                    f"transaction {note.by_transaction} is the revert of transaction {end.xid}, "
+                    f"so reverting both would bring the wrong rows back: leave out {note.by_transaction}"
+                )
 
 
 def _why_nothing(mistake: Mistake, reverted_by: int | None) -> str:

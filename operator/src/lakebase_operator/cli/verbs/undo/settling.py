@@ -166,7 +166,8 @@ def _take_back(
     for steps, result in results.items():
         for other in (it for each in earlier for it in each.plan if it.table.oid == steps.table.oid):
             assert stage.records.end is not None, "only transactions come in several stages"
-            note_carriers(present.live, other, dict.fromkeys(result.writers, stage.records.end.lsn))
+            writers = [*result.writers, *(() if other.added else result.mergers)]
+            note_carriers(present.live, other, dict.fromkeys(writers, stage.records.end.lsn))
     return results
 
 

@@ -20,6 +20,8 @@ from lakebase_operator.postgres.psql import Session, identifier
 IMAGES = 'key text COLLATE "C", image text COLLATE "C", at tid, writer xid, newest tid'
 """The columns in which a source delivers rows. `newest` is the place of the row's version after the mistake, if that is known."""
 IS_UPDATE = "s.was IS NOT NULL AND s.became IS NOT NULL"
+HAS_LATER_WRITE = "s.clashes IS NOT NULL"
+"""The condition for an update `s` whose row a later transaction has changed."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,8 @@ class Work:
     updates: int
     inserts: int
     conflicts: int
+    later_writes: int
+    """How many of the updates keep a later transaction's change of other columns."""
     columns: tuple[str, ...]
     """Those that the updates change."""
 
@@ -257,7 +261,7 @@ def _pairs(live: Session) -> str:
 def count_steps(live: Session, steps: Steps) -> Steps:
     """Returns the steps with their `work`, by which later passes skip what no step needs."""
     names = [column.name for column in steps.table.columns]
-    kinds = ("s.was IS NULL", IS_UPDATE, "s.became IS NULL")
+    kinds = ("s.was IS NULL", IS_UPDATE, "s.became IS NULL", HAS_LATER_WRITE)
     counts = ", ".join(f"count(*) FILTER (WHERE s.conflict IS NULL AND {kind})" for kind in kinds)
     # An aggregate for each of 1,600 columns would not fit into a row.
     flags = " || ".join(f"(NOT {same_bytes('(s.old)', '(s.new)', [name])})::int::bit" for name in names) or "B''"
@@ -266,9 +270,9 @@ def count_steps(live: Session, steps: Steps) -> Steps:
         FROM {steps.name} s
     """)
     *numbers, bits = line.split("|")
-    deletes, updates, inserts, conflicts = map(int, numbers)
+    deletes, updates, inserts, later_writes, conflicts = map(int, numbers)
     columns = tuple(name for name, bit in zip(names, bits, strict=False) if bit == "1")
-    return replace(steps, counted=Work(deletes, updates, inserts, conflicts, columns))
+    return replace(steps, counted=Work(deletes, updates, inserts, conflicts, later_writes, columns))
 
 
 def numbered(rows: str) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from lakebase_operator.cli.verbs.undo.conflicts import Refusal
 from lakebase_operator.cli.verbs.undo.logins import Confined, as_owner
 from lakebase_operator.cli.verbs.undo.sessions import as_hex, from_hex
-from lakebase_operator.cli.verbs.undo.steps import IS_UPDATE, Steps, same_bytes
+from lakebase_operator.cli.verbs.undo.steps import HAS_LATER_WRITE, IS_UPDATE, Steps, same_bytes
 from lakebase_operator.cli.verbs.undo.tables import ForeignKey, text_of
 from lakebase_operator.postgres.psql import Session, literal
 
@@ -54,14 +54,16 @@ class Written:
     """The result of writing one table's rows."""
 
     writers: list[int] = field(default_factory=list[int])
-    """The subtransactions that have written rows."""
+    """The subtransactions that have only carried rows over from before the mistake (`writers.py`)."""
+    mergers: list[int] = field(default_factory=list[int])
+    """Those that have written a row with a later change. If that is in an added column, the row's `Steps.image` hides it."""
     refusals: list[Refusal] = field(default_factory=list[Refusal])
     """If there are any, the writing must be rolled back."""
     has_reinserted: bool = False
     """Some rows were deleted and inserted again, because no UPDATE could restore them."""
     renewed: str = "false"
     """The condition for their steps `s`."""
-    order: str = "id"
+    order: str = f"{HAS_LATER_WRITE}, id"
     """An order in which the other updates work."""
 
 
@@ -89,7 +91,8 @@ def carry_out(
 
     def attempt(statement: str, condition: str, order: str = "id", *, splits: bool = True) -> list[_Failure]:
         writers, failures = _attempt(live, steps, statement, condition, order, splits=splits)
-        written.writers += writers
+        later = f"SELECT FROM {steps.name} s WHERE s.conflict IS NULL AND {HAS_LATER_WRITE} AND {condition}"
+        (written.mergers if work.later_writes and live.holds(f"EXISTS ({later})") else written.writers).extend(writers)
         return failures
 
     def attempt_all(statement: str, condition: str, count: int, *, splits: bool = True) -> list[_Failure]:
@@ -106,10 +109,18 @@ def carry_out(
     keeps_identity = same_bytes("(s.old)", "(s.new)", identities)
     # In this order, a unique value is given up before another row takes it.
     failures = attempt_all(delete, "NOT s.is_in_place AND s.was IS NULL", work.deletes)
-    if stuck := attempt_all(update, f"{IS_UPDATE} AND {keeps_identity}", work.updates, splits=False):
+    # In two parts, so that the rows without a later change have a subtransaction of `Written.writers`.
+    updating = f"{IS_UPDATE} AND {keeps_identity}"
+    stuck = attempt_all(update, f"{updating} AND NOT {HAS_LATER_WRITE}", work.updates - work.later_writes, splits=False)
+    stuck += attempt_all(update, f"{updating} AND {HAS_LATER_WRITE}", work.later_writes, splits=False)
+    if stuck and 0 < work.later_writes < work.updates:
+        # The rows of one part may have held unique values that those of the other need.
+        written.order = f"CASE WHEN {_among(stuck)} THEN id END NULLS FIRST, {written.order}"
+        stuck = attempt(update, _among(stuck), splits=False)
+    if stuck:
         # The mistake most likely wrote its rows in their order in the table, so the reverse order passes the same constraints.
-        written.order = "id DESC"
-        stuck = attempt(update, _among(stuck), written.order)
+        written.order = f"CASE WHEN {_among(stuck)} THEN -id END NULLS FIRST, {written.order}"
+        stuck = attempt(update, _among(stuck), "id DESC")
     if not reinserts:
         stuck = stuck and attempt(update, _among(stuck))
     blocked = [it for it in stuck if reinserts and it.code in _TAKEN]
