@@ -509,7 +509,8 @@ def test_several_mistakes_go_back_by_columns_as_one(lakebase: LocalLakebase, sto
 
 PLANTED_BUGS = {
     "a later write of the same column is overwritten": ("t.clashes = '{}'", "true", "the conflicts"),
-    "a later write of another column is lost": ("THEN t.", "THEN (s.old).", "a row without a conflict"),
+    # The lost write may be the one that an earlier mistake conflicts with.
+    "a later write of another column is lost": ("THEN t.", "THEN (s.old).", "(the conflicts|a row without a conflict)"),
     "a later mistake counts as a conflict": ("(writer, moment)\n", "(writer, moment) WHERE false\n", "the conflicts"),
     "each mistake is committed alone": ("SAVEPOINT trial", "COMMIT AND CHAIN; SAVEPOINT trial", "none of the mistakes"),
 }
