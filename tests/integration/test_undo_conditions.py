@@ -1,15 +1,22 @@
-"""Which tables a condition of `revert --where` chooses. Only the catalogs matter, so stock PostgreSQL is enough."""
+"""Which tables and rows a condition of `revert --where` chooses. Stock PostgreSQL is enough: a copy stands in for the branch."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass, field
 
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.verbs.undo.choices import Choices
+from lakebase_operator.cli.verbs.undo.customer import Customer, open_moment, take_back_between
 from lakebase_operator.cli.verbs.undo.customer_scope import Prober, find_scope, read_schema
+from lakebase_operator.cli.verbs.undo.effect import Effect
 from lakebase_operator.cli.verbs.undo.sessions import connect, readable
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.environment import environment
+from lakebase_testing.postgres import StockServer
 from lakebase_testing.stock_twin import in_stock, stock_server
 
 TABLES = """
@@ -19,15 +26,87 @@ CREATE TABLE lines (of int REFERENCES orders);
 CREATE TABLE tags (code text);
 CREATE UNLOGGED TABLE cache (tenant int)
 """
+# Customer 7 goes back. `labels` and `audit` have no key.
+SHOP = """
+CREATE TYPE kind AS ENUM ('old');
+CREATE TABLE tenants (id int PRIMARY KEY, name text);
+CREATE TABLE users (id int PRIMARY KEY, tenant_id int REFERENCES tenants ON DELETE SET NULL);
+CREATE TABLE deals (id int PRIMARY KEY, tenant_id int REFERENCES tenants ON DELETE SET NULL);
+CREATE TABLE labels (deal int REFERENCES deals, label text);
+CREATE TABLE bids (id int PRIMARY KEY, deal int REFERENCES deals, bidder int REFERENCES users, amount int);
+CREATE TABLE quotas (tenant_id int, kind kind, name text COLLATE "C", PRIMARY KEY (tenant_id, kind, name));
+CREATE TABLE audit (tenant_id int, line text);
+CREATE FUNCTION tenant_named(text) RETURNS int STABLE LANGUAGE sql AS 'SELECT id FROM tenants WHERE name = $1';
+INSERT INTO tenants VALUES (7, 'acme'), (8, 'other'); INSERT INTO users VALUES (70, 7), (80, 8);
+INSERT INTO deals VALUES (71, 7), (81, 8), (1, NULL); INSERT INTO labels SELECT id, 'hot' FROM deals, generate_series(1, 2);
+INSERT INTO bids VALUES (1, 71, 80, 10), (2, 71, NULL, 10); INSERT INTO audit VALUES (7, 'joined'), (8, 'joined')
+"""
+
+
+@dataclass(frozen=True)
+class History:
+    """What happens in `SHOP` after the moment."""
+
+    wrong: str
+    """Must go back."""
+    kept: str = "SELECT"
+    """Comes first, and must stay."""
+    conflicts: dict[str, str] = field(default_factory=dict[str, str])
+    """A part of the reason, by the table."""
+    condition: str = "tenant_id = 7"
+    excepted: tuple[str, ...] = ()
+    takes_shared: bool = False
+
+
+HISTORIES = {
+    "rows without a key are not doubled when their parent has lost its customer": History(
+        "DELETE FROM tenants WHERE id = 7", kept="INSERT INTO labels VALUES (1, 'new')"
+    ),
+    "nor deleted when their parent has gained one": History("UPDATE deals SET tenant_id = 7 WHERE id = 1"),
+    "nor when their table was rewritten": History(
+        "UPDATE deals SET tenant_id = 7 WHERE id = 1", kept="CREATE INDEX o ON labels (deal); CLUSTER labels USING o"
+    ),
+    "nor when their parent comes back from another customer": History(
+        "UPDATE deals SET tenant_id = 8 WHERE id = 71", takes_shared=True
+    ),
+    "nor when a subquery finds the customer at only one moment": History(
+        "UPDATE tenants SET name = 'gone' WHERE id = 7",
+        condition="tenant_id = (SELECT id FROM tenants WHERE name = 'acme')",
+    ),
+    "a function of the condition finds its tables": History(
+        "UPDATE deals SET tenant_id = NULL WHERE id = 71", condition="tenant_id = tenant_named('acme')"
+    ),
+    "a key has a label that the past lacks": History(
+        "INSERT INTO quotas VALUES (7, 'new', 'disk')", kept="ALTER TYPE kind ADD VALUE 'new'"
+    ),
+    "a skipped table does not hide the commit of another customer": History(
+        "UPDATE bids SET amount = 0 WHERE id = 2",
+        kept="UPDATE bids SET amount = 20 WHERE id = 1",
+        conflicts={"public.bids": "public.users, which --except skips"},
+        excepted=("users",),
+    ),
+    "nor does a foreign key that is younger than the moment": History(
+        "UPDATE bids SET amount = 0 WHERE id = 2",
+        kept="ALTER TABLE bids ADD broker int REFERENCES users; INSERT INTO bids VALUES (3, 71, NULL, 30, 80)",
+        conflicts={"public.bids": "another customer's row in public.users"},
+    ),
+}
 
 
 @pytest.fixture(scope="module")
-def shell() -> Iterator[PrimaryShell]:
-    """Leads to a server with `TABLES`."""
+def server() -> Iterator[StockServer]:
+    """Has `TABLES`, and `SHOP` in a database of that name."""
     with stock_server() as server:
-        in_stock(server).run(TABLES)
-        where = conninfo_to_dict(server.dsn())
-        yield PrimaryShell((), None, (), 0, str(environment().postgres_bin), str(where["host"]), str(where["port"]), "")
+        in_stock(server).run(TABLES, "CREATE DATABASE shop OWNER app")
+        in_stock(server, "shop").run(f"SET ROLE app; {SHOP}")
+        yield server
+
+
+@pytest.fixture(scope="module")
+def shell(server: StockServer) -> PrimaryShell:
+    """Leads to the server."""
+    where = conninfo_to_dict(server.dsn())
+    return PrimaryShell((), None, (), 0, str(environment().postgres_bin), str(where["host"]), str(where["port"]), "")
 
 
 def chosen(shell: PrimaryShell, *conditions: str) -> list[str]:
@@ -59,6 +138,7 @@ def test_condition_chooses_its_tables(shell: PrimaryShell, conditions: list[str]
         ("tenant = 7) OR (true", "is no condition"),
         ("true THEN 1 END; DROP TABLE tags; SELECT CASE WHEN true", "is no condition"),
         ("", "is no condition"),
+        ("tenant = '\udcff'", "is no condition"),
         ("1 = 1", "names no column"),
         ("tenant_id = 7", r'fits no table of that moment \(column "tenant_id" does not exist'),
         ("code = 7", "public.tags: operator does not exist: .*text.* = integer"),
@@ -69,3 +149,24 @@ def test_wrong_condition_is_refused_with_its_cause(shell: PrimaryShell, conditio
     """A text that could leave its parentheses never runs."""
     with pytest.raises(CommandFailed, match=message):
         chosen(shell, condition)
+
+
+@pytest.mark.parametrize("name", HISTORIES)
+def test_only_the_customers_commits_go_back(server: StockServer, shell: PrimaryShell, name: str) -> None:
+    """The judge is the past, after it has run the commits that must stay. Regression: each case failed or left wrong rows."""
+    history, (past, present) = HISTORIES[name], (in_stock(server, it) for it in ("past", "present"))
+    for copy in ("past", "present"):
+        in_stock(server).run(f"DROP DATABASE IF EXISTS {copy}", f"CREATE DATABASE {copy} OWNER app TEMPLATE shop")
+    present.run(history.kept, history.wrong)
+    customer = Customer((history.condition,), takes_shared=history.takes_shared)
+    choices = Choices(applies=True, skips_conflicts=True, excepted=history.excepted)
+
+    with ExitStack() as stack:
+        then, now = (open_moment(stack, shell, it, it) for it in ("past", "present"))
+        outcome = take_back_between(Person(0), Effect(""), "0/1", then, now, customer, choices)
+
+    past.run(history.kept)
+    assert present.contents() == past.contents()
+    reasons = {table.table: it.reason for table in outcome.tables for it in table.conflicting_rows}
+    assert reasons.keys() == history.conflicts.keys()
+    assert all(part in reasons[table] for table, part in history.conflicts.items())

@@ -80,8 +80,11 @@ class CustomerOutcome(Outcome):
 
 
 @dataclass(frozen=True)
-class _Moment:
+class Moment:
+    """The database as it was, or as it is."""
+
     shell: PrimaryShell
+    database: str
     superuser: Session
     schema: Schema
 
@@ -104,13 +107,28 @@ def take_back_customer(target: Target, person: Person, customer: Customer, choic
         database = customer.database or application_database(target)
         moments, parents = ([moment], [holder]) if choices.applies else ([moment, ""], [holder, target])
         branches = stack.enter_context(past_branches(target, person, moments, choices.seconds, parents=parents))
-        then = _open(stack, branches[0], database, PAST)
-        now = _open(stack, *((target, database, target.name) if choices.applies else (branches[1], database, PAST)))
-        digest = hashlib.sha256(repr(customer.conditions).encode()).hexdigest()[:6]
-        records = Records(now.superuser, f"recovered_{re.sub('[^0-9a-z]', '', moment.lower())}_{digest}")
-        records.claim()
-        person.progress("looking for the tables that the condition fits")
-        scope = _find_scope(then, now, database, customer, choices)
+        then = open_moment(stack, stack.enter_context(branches[0].primary_shell()), database, PAST)
+        present, side = (target, target.name) if choices.applies else (branches[1], PAST)
+        now = open_moment(stack, stack.enter_context(present.primary_shell()), database, side)
+        return take_back_between(person, effect, moment, then, now, customer, choices)
+
+
+def open_moment(stack: ExitStack, shell: PrimaryShell, database: str, side: str) -> Moment:
+    """Connects as the superuser, and reads the catalogs. side: the server's name in messages. Raises: CommandFailed."""
+    superuser = stack.enter_context(connect(shell, database, side))
+    return Moment(shell, database, superuser, read_schema(superuser))
+
+
+def take_back_between(
+    person: Person, effect: Effect, moment: str, then: Moment, now: Moment, customer: Customer, choices: Choices
+) -> CustomerOutcome:
+    """Makes the customer's rows of `now` equal to those of `then`, a throw-away copy of `moment`. Raises: CommandFailed."""
+    digest = hashlib.sha256(repr(customer.conditions).encode()).hexdigest()[:6]
+    records = Records(now.superuser, f"recovered_{re.sub('[^0-9a-z]', '', moment.lower())}_{digest}")
+    records.claim()
+    person.progress("looking for the tables that the condition fits")
+    scope = _find_scope(then, now, customer, choices)
+    with ExitStack() as stack:
         # Closed before anything is locked: DDL that waited for these sessions would block the revert.
         with ExitStack() as readers:
             olds, news = (_open_rows(readers, person, it, scope, choices) for it in (then, now))
@@ -120,7 +138,7 @@ def take_back_customer(target: Target, person: Person, customer: Customer, choic
             shared = 0 if customer.takes_shared else _mark_shared(present.live, plan, olds, news)
             _mark_removed_partitions(present.live, plan, olds, now.schema)
         outcome = CustomerOutcome(
-            *(None, database, (), tuple(dict.fromkeys(choices.excepted)), ()),
+            *(None, now.database, (), tuple(dict.fromkeys(choices.excepted)), ()),
             moment=moment,
             schema=records.schema,
             chosen_tables=tuple(_chosen_tables(scope, now.schema)),
@@ -174,16 +192,10 @@ def _find_moment(target: Target, person: Person, customer: Customer) -> tuple[Ta
     return target, moment
 
 
-def _open(stack: ExitStack, target: Target, database: str, side: str) -> _Moment:
-    shell = stack.enter_context(target.primary_shell())
-    superuser = stack.enter_context(connect(shell, database, side))
-    return _Moment(shell, superuser, read_schema(superuser))
-
-
-def _find_scope(then: _Moment, now: _Moment, database: str, customer: Customer, choices: Choices) -> Scope:
+def _find_scope(then: Moment, now: Moment, customer: Customer, choices: Choices) -> Scope:
     """Raises: CommandFailed with all chosen tables whose rows cannot be compared."""
     reserve_branch(then.superuser)
-    adopt_labels(now.superuser, then.shell, database)
+    adopt_labels(now.superuser, then.shell, then.database)
     # Only the present decides whether an owner sees all rows.
     then.superuser.run("UPDATE pg_class SET relforcerowsecurity = false WHERE relforcerowsecurity")
     excepted = excepted_tables(then.superuser, now.superuser, choices.excepted)
@@ -201,7 +213,7 @@ def _find_scope(then: _Moment, now: _Moment, database: str, customer: Customer, 
     return scope
 
 
-def _open_rows(stack: ExitStack, person: Person, at: _Moment, scope: Scope, choices: Choices) -> CustomerRows:
+def _open_rows(stack: ExitStack, person: Person, at: Moment, scope: Scope, choices: Choices) -> CustomerRows:
     oids, trusts = [part.oid for root in scope.roots for part in at.schema.parts[root]], choices.trusts_owners
     owners = read_owners(at.superuser, oids, trusts_owners=trusts)
     session = stack.enter_context(
@@ -211,7 +223,7 @@ def _open_rows(stack: ExitStack, person: Person, at: _Moment, scope: Scope, choi
 
 
 def _choose_rows(
-    person: Person, then: _Moment, now: _Moment, olds: CustomerRows, news: CustomerRows, choices: Choices
+    person: Person, then: Moment, now: Moment, olds: CustomerRows, news: CustomerRows, choices: Choices
 ) -> list[Steps]:
     """Returns the steps, still without rows, for each table in which the customer has or had any."""
     person.progress("looking for the customer's rows")
@@ -232,6 +244,7 @@ def _choose_rows(
     }
     for rows, other in ((olds, news), (news, olds)):
         rows.add_by_key("chosen", other, keys)
+        rows.add_unchanged(other, [steps for steps in plan if steps.table.oid not in keys])
         rows.find_shared()
     for rows, other in ((olds, news), (news, olds)):
         rows.add_by_key("shared", other, keys)

@@ -1,7 +1,7 @@
 """Finds the rows of one customer at one moment, in one snapshot. With indexes, it reads no other customer's rows.
 
 Two temporary tables have places of rows. `chosen` has those that meet a condition, those that follow from them, and the rows
-whose keys are chosen at the other moment. `shared` has those among them in which another customer has a part, at either moment.
+that are chosen at the other moment. `shared` has those among them in which another customer has a part, at either moment.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -61,8 +61,7 @@ class CustomerRows:
             SET LOCAL enable_indexscan = off
         """)
         searches = (
-            f"{session.settings.get(self.schema.tables[match.root].owner, '')};"
-            + _insert("chosen", f"SELECT *, 0, NULL FROM pg_temp.matching_{number}")
+            f"{self._settings(match.root)};" + _insert("chosen", f"SELECT *, 0, NULL FROM pg_temp.matching_{number}")
             for number, match in enumerate(self.scope.matches)
         )
         session.send("".join(searches))
@@ -100,47 +99,100 @@ class CustomerRows:
 
     def add_by_key(self, places: Places, other: "CustomerRows", keys: Mapping[int, Unique]) -> None:
         """Adds the rows whose keys the other moment has among its `places`. keys: by the OID of their table."""
-        if not (oids := [oid for oid in other.relations(places) if oid in keys]):
-            return
-        sent, lookups = list[str](), list[str]()
-        for oid in oids:
+        for oid in (oid for oid in other.relations(places) if oid in keys):
             key, table = keys[oid], self.schema.tables[oid]
-            texts = f"ARRAY[{', '.join(f't.{column}::text' for column in key.columns)}]"
-            sent.append(f"SELECT '{places}', {oid}::oid, t.*, s.why {other._at(places, oid, texts)}")
             types = {column.name: column.type for column in table.columns}
-            values = ", ".join(f"s.key[{at}]::{types[name]} AS {name}" for at, name in enumerate(key.columns, 1))
+            # The past lacks an enum label that was added since, and has no row with it.
+            values = ", ".join(
+                f"CASE WHEN pg_input_is_valid(s.key[{at}], {literal(types[name])}) THEN s.key[{at}]::{types[name]} END AS {name}"
+                for at, name in enumerate(key.columns, 1)
+            )
             same = equal("t", key.columns, key.operators, "k", key.columns)
-            lookups.append(f"""
-                SELECT s.relation, found.ctid, {_BY_KEY if places == "chosen" else 0}, s.why
-                FROM pg_temp.keys s, LATERAL (SELECT {values}) k,
+            lookup = f"""
+                SELECT {oid}, found.ctid, {_BY_KEY if places == "chosen" else 0}, s.why
+                FROM missing s, LATERAL (SELECT {values}) k,
                   LATERAL (SELECT t.ctid FROM ONLY {table.name} t WHERE {same} OFFSET 0) found
-                WHERE s.places = '{places}' AND s.relation = {oid}
-            """)
-        for query in sent:
-            copy_rows(other.session, query, self.session, "pg_temp.keys")
-        self.session.run("".join(_insert(places, query) for query in lookups))
+            """
+            self._add_missing(places, other, oid, [f"t.{column}" for column in key.columns], lookup)
+
+    def add_unchanged(self, other: "CustomerRows", keyless: Sequence[Steps]) -> None:
+        """Adds the rows without a key that are chosen only at the other moment, but exist at this one with the same values.
+
+        A parent or a subquery can make that difference, and the rows would then be deleted or doubled. A branch has an
+        unchanged row in the same place, so a table is scanned only if it has been rewritten.
+        """
+        oids = set(other.relations()) & self.schema.tables.keys()
+        for steps in (steps for steps in keyless if steps.table.oid in oids):
+            oid, image = steps.table.oid, steps.image("t")
+            rows = f"SELECT {oid}, t.ctid, {_BY_KEY}, NULL FROM ONLY {self.schema.tables[oid].name} t"
+            if steps.table.file == steps.then.file:
+                there = f"{rows} WHERE t.ctid = s.key[2]::tid AND {image} = s.key[1] OFFSET 0"
+                values, lookup = [image, "t.ctid"], f"SELECT found.* FROM missing s, LATERAL ({there}) found"
+            else:
+                values, lookup = (
+                    [image],
+                    f"{rows} WHERE EXISTS (TABLE missing) AND {image} IN (SELECT key[1] FROM missing)",
+                )
+            self._add_missing("chosen", other, oid, values, lookup)
 
     def find_shared(self) -> None:
         """Fills `shared` with the chosen rows that are another customer's at this moment, or refer to such a row."""
-        if queries := [query for oid in self.relations() for query in self._shared(oid)]:
-            self.session.run("".join(_insert("shared", query) for query in queries))
+        searches = (
+            f"{self._settings(root)}; {_insert('shared', query)}"
+            for oid in self.relations()
+            for root, query in self._shared(oid)
+        )
+        self.session.run("".join(searches) + SETTINGS)
 
-    def _shared(self, oid: int) -> Iterator[str]:
-        """A row for which the conditions are null is no customer's, as after ON DELETE SET NULL."""
-        if fails := self._fails(self._root(oid), "s.relation", "s.place"):
+    def _add_missing(self, places: Places, other: "CustomerRows", oid: int, values: Sequence[str], lookup: str) -> None:
+        """Adds the rows that the query `lookup` finds for `missing`. values: expressions that identify a row `t`.
+
+        `missing` has their texts for the rows that only the other moment has among its `places`. Those are usually few, so
+        most pages of the key's index are not read.
+        """
+        texts = ", ".join(f"format('%s', {value}) COLLATE pg_catalog.default" for value in values)
+        sent = f"SELECT '{places}', {oid}, t.key, s.why {other._at(places, oid, f'ARRAY[{texts}] AS key')}"
+        copy_rows(other.session, sent, self.session, "pg_temp.keys")
+        known = f"SELECT t.key {self._at(places, oid, f'ARRAY[{texts}] AS key')}"
+        missing = f"""
+            SELECT * FROM pg_temp.keys k WHERE k.places = '{places}' AND k.relation = {oid}
+              AND NOT EXISTS (SELECT FROM ({known}) known WHERE known.key = k.key)
+        """
+        with linear_joins(self.session):
+            self.session.run(_insert(places, f"WITH missing AS MATERIALIZED ({missing}) {lookup}"))
+
+    def _shared(self, oid: int) -> Iterator[tuple[int, str]]:
+        """Yields queries, each with the table whose conditions it runs.
+
+        A row for which the conditions are null is no customer's, as after ON DELETE SET NULL.
+        """
+        root = self._root(oid)
+        if fails := self._fails(root, "s.relation", "s.place"):
             rows = f"FROM pg_temp.chosen s WHERE s.round = {_BY_KEY} AND s.relation = {oid}"
-            yield f"SELECT s.relation, s.place, 0, '{_MOVED}' {rows} AND {fails}"
-        for link in (link for link in self.scope.links if link.child == self._root(oid)):
-            why = f"it refers or referred to another customer's row in {readable(self.schema.tables[link.parent].name)}"
-            same = equal("p", link.parent_columns, self.schema.keys[link].operators, "t", link.child_columns)
-            is_chosen = "SELECT FROM pg_temp.chosen c WHERE c.relation = p.tableoid AND c.place = p.ctid OFFSET 0"
-            fails = self._fails(link.parent, "p.tableoid", "p.ctid") or "true"
-            yield f"""
-                SELECT s.relation, s.place, 0, {literal(why)} {self._at("chosen", oid, _of("t", link.child_columns))}
-                WHERE EXISTS (
-                  SELECT FROM {self.schema.source(link.parent)} p
-                  WHERE {same} AND CASE WHEN NOT EXISTS ({is_chosen}) THEN {fails} END OFFSET 0)
-            """
+            yield root, f"SELECT s.relation, s.place, 0, '{_MOVED}' {rows} AND {fails}"
+            return
+        # Also a key that is not followed, because the other moment lacks it, can show another customer's part.
+        for link, key in ((link, key) for link, key in self.schema.keys.items() if link.child == root):
+            parent, columns = readable(self.schema.tables[link.parent].name), _of("t", link.child_columns)
+            rows = f"{self._at('chosen', oid, columns)} WHERE"
+            if link.parent in self.scope.unread:
+                why = f"it refers to a row in {parent}, which --except skips, and that may be another customer's"
+                yield root, f"SELECT s.relation, s.place, 0, {literal(why)} {rows} num_nulls({columns}) = 0"
+            elif link.parent in self.scope.roots:
+                why = f"it refers or referred to another customer's row in {parent}"
+                same = equal("p", link.parent_columns, key.operators, "t", link.child_columns)
+                is_chosen = "SELECT FROM pg_temp.chosen c WHERE c.relation = p.tableoid AND c.place = p.ctid OFFSET 0"
+                fails = self._fails(link.parent, "p.tableoid", "p.ctid") or "true"
+                query = f"""
+                    SELECT s.relation, s.place, 0, {literal(why)} {rows} EXISTS (
+                      SELECT FROM {self.schema.source(link.parent)} p
+                      WHERE {same} AND CASE WHEN NOT EXISTS ({is_chosen}) THEN {fails} END OFFSET 0)
+                """
+                yield link.parent, query
+
+    def _settings(self, root: int) -> str:
+        """Returns the statement that gives the functions in a table's conditions the settings of its owner."""
+        return self.session.settings.get(self.schema.tables[root].owner, "")
 
     def _fails(self, root: int, relation: str, place: str) -> str:
         """Returns the condition that a row fails all conditions of its table; nothing for a table that follows."""

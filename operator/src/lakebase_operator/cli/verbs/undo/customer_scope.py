@@ -32,6 +32,7 @@ END $$
 """
 _RECOVERED = re.compile(r'"recovered_\d\w*"\.')
 _UNRELATED = "neither the columns of the condition, nor a foreign key to a chosen table"
+_EXCEPTED = "named in --except"
 
 
 @dataclass(frozen=True, order=True)
@@ -97,8 +98,10 @@ class Scope:
     """The keys by which the other tables follow."""
     left_out: Mapping[str, str]
     """The reason for each other table, by its quoted name."""
+    unread: frozenset[int]
+    """The tables of `--except` that a condition fits. Nothing shows whose rows they have."""
 
-    @property
+    @cached_property
     def roots(self) -> list[int]:
         """All tables that match or follow."""
         return sorted({*(match.root for match in self.matches), *(link.child for link in self.links)})
@@ -121,6 +124,10 @@ class Prober:
         """
         self.reader.run(_TRY)
         for condition in conditions:
+            if re.search(r"[\0\ud800-\udfff]", condition):
+                raise CommandFailed(
+                    f"--where: {_typed(condition)} is no condition: write it in UTF-8, without zero bytes"
+                )
             forms = (f"({condition}\n)", f"CASE WHEN {condition}\nTHEN 1 END")
             for code, message in self._try([("", f"SELECT {_ALIAS}, {form}") for form in forms]):
                 if code != _NO_COLUMN:
@@ -177,18 +184,24 @@ def find_scope(
     chosen = set(matching)
     while further := {link.child for link in links if link.parent in chosen} - chosen:
         chosen |= further
+    for link in then.keys.keys() ^ now.keys.keys():
+        if link.parent in chosen:
+            left_out.setdefault(link.child, "its foreign key to a chosen table was added, dropped or changed since")
     named = {now.tables[root].name: left_out.get(root, _UNRELATED) for root in now.parts if root not in chosen}
     for table in then.tables.values():
         if table.oid not in now.tables and (table.root == table.oid or table.root in chosen):
             named[table.name] = f"dropped{' and created again' * (table.name in named)} since"
     followed = (link for link in links if link.parent in chosen and link.child not in matching)
-    return Scope(tuple(matches), tuple(followed), named)
+    skipped = (root for root, why in left_out.items() if why == _EXCEPTED and root in then.parts)
+    tried = prober.matches([Match(root, condition) for root in skipped for condition in conditions], then, now)
+    unread = frozenset(match.root for match, (code, _) in tried.items() if code == _FITS)
+    return Scope(tuple(matches), tuple(followed), named, unread)
 
 
 def _why_unusable(root: int, then: Schema, now: Schema, excepted: Collection[int]) -> str:
     parts = [*now.parts[root], *then.parts.get(root, ())]
     if any(part.oid in excepted for part in parts):
-        return "named in --except"
+        return _EXCEPTED
     if _RECOVERED.match(now.tables[root].name):
         return "a copy that `recover` has made"
     if now.tables[root].kind == "m":
