@@ -35,6 +35,10 @@ CREATE TABLE deals (id int PRIMARY KEY, tenant_id int REFERENCES tenants ON DELE
 CREATE TABLE labels (deal int REFERENCES deals, label text);
 CREATE TABLE bids (id int PRIMARY KEY, deal int REFERENCES deals, bidder int REFERENCES users, amount int);
 CREATE TABLE quotas (tenant_id int, kind kind, name text COLLATE "C", PRIMARY KEY (tenant_id, kind, name));
+CREATE TABLE sites (id int PRIMARY KEY, tenant_id int, host text UNIQUE);
+CREATE TABLE pages (id int PRIMARY KEY, host text REFERENCES sites (host) ON DELETE CASCADE);
+CREATE TABLE tokens (id int PRIMARY KEY, tenant_id int, site int REFERENCES sites ON DELETE CASCADE);
+INSERT INTO sites VALUES (1, 7, 'a.example'); INSERT INTO pages VALUES (1, 'a.example'); INSERT INTO tokens VALUES (1, 7, 1);
 CREATE TABLE audit (tenant_id int, line text);
 CREATE FUNCTION tenant_named(text) RETURNS int STABLE LANGUAGE sql AS 'SELECT id FROM tenants WHERE name = $1';
 INSERT INTO tenants VALUES (7, 'acme'), (8, 'other'); INSERT INTO users VALUES (70, 7), (80, 8);
@@ -89,6 +93,16 @@ HISTORIES = {
         "UPDATE bids SET amount = 0 WHERE id = 2",
         kept="ALTER TABLE bids ADD broker int REFERENCES users; INSERT INTO bids VALUES (3, 71, NULL, 30, 80)",
         conflicts={"public.bids": "another customer's row in public.users"},
+    ),
+    "a row does not come back under another customer's parent": History(
+        "DELETE FROM audit WHERE tenant_id = 7",
+        kept="DELETE FROM sites; INSERT INTO sites VALUES (1, 8, 'b.example')",
+        conflicts={"public.sites": "has moved", "public.pages": "shared or has moved", "public.tokens": "is another"},
+    ),
+    "nor if the foreign key refers to another index than the key": History(
+        "DELETE FROM audit WHERE tenant_id = 7",
+        kept="DELETE FROM sites; INSERT INTO sites VALUES (2, 8, 'a.example')",
+        conflicts={"public.sites": "has its value", "public.pages": "is another", "public.tokens": "is gone"},
     ),
 }
 

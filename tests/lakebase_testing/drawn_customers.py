@@ -17,7 +17,8 @@ from lakebase_testing.stock_twin import Side, in_lakebase, twins
 from lakebase_testing.undoing import stored
 
 CUSTOMERS = 5
-# `tasks`, `comments` and `notes` lack the customer's column. `users` and `projects` refer to each other, and `plans` is shared.
+# `tasks`, `comments`, `badges` and `notes` lack the customer's column. `users` and `projects` refer to each other.
+# `plans` is shared.
 SCHEMA = f"""
 SET ROLE app;
 CREATE TABLE plans (code text PRIMARY KEY, price int);
@@ -33,6 +34,7 @@ CREATE TABLE tasks (
   assignee int REFERENCES users ON DELETE SET NULL, title text, shout text GENERATED ALWAYS AS (upper(title)) STORED);
 CREATE INDEX ON tasks (project); CREATE INDEX ON tasks (parent);
 CREATE TABLE comments (task int REFERENCES tasks ON DELETE CASCADE, body text);
+CREATE TABLE badges (holder int REFERENCES users ON DELETE CASCADE);
 CREATE TABLE events (id int, day int, tenant_id int, payload jsonb, PRIMARY KEY (id, day)) PARTITION BY LIST (day);
 CREATE TABLE events_0 PARTITION OF events FOR VALUES IN (0); CREATE TABLE events_1 PARTITION OF events FOR VALUES IN (1);
 CREATE TABLE notes (
@@ -54,7 +56,8 @@ UPDATE plans SET price = price + 1; RESET ROLE
 PLANTED_BUGS = {
     "the condition takes in another customer": ("WHERE (tenant_id = ", "WHERE (tenant_id < 3 OR tenant_id = "),
     "foreign keys are followed only one step": ("WHERE round = 1 ORDER", "WHERE false ORDER"),
-    "rows are not matched by their keys": ("s.places = 'chosen'", "false"),
+    "rows are not matched by their keys": ("k.places = 'chosen'", "false"),
+    "unchanged rows without a key are doubled": ("s.key[2]::tid", "NULL::tid"),
     "rows of other customers are not noticed": ("f.place = ", "false AND f.place = "),
     "children of a moved row go back": ("pg_temp.shared WHERE round = 0", "pg_temp.shared WHERE false"),
 }
@@ -188,7 +191,8 @@ def _statements(random: Random, customer: int, first_id: int, days: int) -> Iter
     while True:
         word, day = random.randrange(10**9), random.randrange(days)
         inserts = [
-            f"INSERT INTO users VALUES ({(user := next(ids))}, {customer}, '{user}@example.org', {own('projects')}, 0)",
+            f"INSERT INTO users VALUES ({(user := next(ids))}, {customer}, '{user}@example.org', {own('projects')}, 0); "
+            f"INSERT INTO badges VALUES ({user})",
             f"INSERT INTO projects VALUES ({next(ids)}, {customer}, 'P{word}', {own('users')})",
             f"INSERT INTO tasks SELECT {next(ids)}, id, NULL, {own('users')}, 'T{word}' FROM {own('projects')} p",
             *(f"INSERT INTO tasks SELECT {next(ids)}, NULL, id, NULL, 'part' FROM {own('tasks')} t" for _ in range(2)),

@@ -69,6 +69,20 @@ def mark_moves_of_excepted(live: Session, steps: Steps, partition: str, *, has_l
     """)
 
 
+def mark_replaced_parents(live: Session, steps: Steps, key: ForeignKey, parents: Sequence[Steps]) -> None:
+    """Marks the steps that would attach a row to another parent than its earlier one, since that parent now holds the key."""
+    columns = ", ".join(f"(old).{column}" for column in key.parent_columns)
+    earlier = " UNION ALL ".join(f"SELECT {columns} FROM {it.name}" for it in parents)
+    same = equal("t", key.parent_columns, key.operators, "(s.old)", key.child_columns)
+    why = literal(f"the row that it would refer to by {readable(key.name)} is another one, or another customer's")
+    with linear_joins(live):
+        live.run(f"""
+            UPDATE {steps.name} s SET conflict = {why}
+            WHERE s.conflict IS NULL AND {_changes(key.child_columns)} AND EXISTS (SELECT FROM ({earlier}) t WHERE {same})
+              AND EXISTS (SELECT FROM {key.parent} t WHERE {same} {_stays(parents)} OFFSET 0)
+        """)
+
+
 def check_written(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> list[Refusal]:
     """Checks the constraints on the rows as they were written, since other transactions have gone on meanwhile."""
     _lock_parents(live, plan, keys)

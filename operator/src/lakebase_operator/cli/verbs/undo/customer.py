@@ -17,6 +17,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.undo.changes import adopt_labels
 from lakebase_operator.cli.verbs.undo.choices import Choices
+from lakebase_operator.cli.verbs.undo.conflicts import mark_replaced_parents
 from lakebase_operator.cli.verbs.undo.customer_rows import CustomerRows
 from lakebase_operator.cli.verbs.undo.customer_scope import Prober, Schema, Scope, find_scope, read_schema
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
@@ -136,6 +137,7 @@ def take_back_between(
             present = stack.enter_context(open_present(now.shell, person, now.superuser, effect, plan, choices))
             plan = _load(present, plan, olds, news)
             shared = 0 if customer.takes_shared else _mark_shared(present.live, plan, olds, news)
+            _mark_replaced_parents(present.live, plan, now.schema)
             _mark_removed_partitions(present.live, plan, olds, now.schema)
         outcome = CustomerOutcome(
             *(None, now.database, (), tuple(dict.fromkeys(choices.excepted)), ()),
@@ -279,6 +281,14 @@ def _mark_shared(live: Session, plan: Sequence[Steps], olds: CustomerRows, news:
                 """)
                 count += int(marked)
     return count
+
+
+def _mark_replaced_parents(live: Session, plan: Sequence[Steps], now: Schema) -> None:
+    """A foreign key is satisfied by any row with the key, also if another customer has taken that key since."""
+    for link, key in now.keys.items():
+        if parents := [steps for steps in plan if steps.table.root == link.parent]:
+            for steps in (steps for steps in plan if steps.table.root == link.child):
+                mark_replaced_parents(live, steps, key, parents)
 
 
 def _mark_removed_partitions(live: Session, plan: Sequence[Steps], olds: CustomerRows, now: Schema) -> None:
