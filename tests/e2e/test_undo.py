@@ -11,6 +11,7 @@ from lakebase_testing.kubernetes_branch import Branch
 _TABLES = """
 SET ROLE app;
 CREATE TABLE undone (id int PRIMARY KEY, n int); INSERT INTO undone VALUES (1, 1), (2, 2);
+CREATE TABLE deals (tenant_id int PRIMARY KEY, amount int); INSERT INTO deals VALUES (7, 500), (8, 900);
 CREATE TABLE regained AS TABLE undone
 """
 
@@ -30,6 +31,7 @@ def test_mistakes_are_undone_and_later_commits_stay(patient: Lakebase) -> None:
     wrong = sql(patient, "UPDATE undone SET n = 0; SELECT pg_current_xact_id()").strip()
     worse = sql(patient, "UPDATE undone SET n = -1 WHERE id = 1; SELECT pg_current_xact_id()").strip()
     sql(patient, "ALTER TABLE undone ADD note text; UPDATE undone SET note = 'later' WHERE id = 2")
+    zeroing = sql(patient, "UPDATE deals SET amount = 0; SELECT pg_current_xact_id()").strip()
     dropping = sql(
         patient, "INSERT INTO undone VALUES (3, 3); DROP TABLE regained; SELECT pg_current_xact_id()"
     ).strip()
@@ -43,16 +45,20 @@ def test_mistakes_are_undone_and_later_commits_stay(patient: Lakebase) -> None:
     listed = patient.command("history", "--table", "undone", "--since", "5 minutes ago")
     assert "2 rows updated in public.undone" in listed
 
-    with ThreadPoolExecutor() as threads:
+    with ThreadPoolExecutor(max_workers=1) as threads:
         copying = ("recover", "--table", "regained", "--before", dropping)
         recovery = threads.submit(patient.command, *copying, seconds=READY_SECONDS)
+        of_customer = ("revert", "--before", zeroing, "--where", "tenant_id = 7", "--apply")
+        customer = threads.submit(patient.command, *of_customer, seconds=READY_SECONDS)
         assert "id 2    n 0 → 2" in patient.command("revert", wrong, worse, seconds=READY_SECONDS)
         told = patient.command("revert", wrong, worse, "--apply", seconds=READY_SECONDS)
         assert "public.undone: 2 rows went back" in told
         assert "has the 2 rows of public.regained. Its owner is app" in recovery.result()
+        assert "public.deals: 1 row went back" in customer.result()
 
     sums = f"SELECT (SELECT sum(n) FROM undone), (SELECT sum(n) FROM recovered_{dropping}.regained)"
     assert sql(patient, sums).strip() == "6|3"
+    assert sql(patient, "SELECT sum(amount) FROM deals").strip() == "500"
     assert sql(patient, "SELECT note FROM undone WHERE id = 2").strip() == "later"
 
     def left() -> list[str]:
