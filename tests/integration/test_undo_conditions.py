@@ -17,7 +17,7 @@ from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.environment import environment
 from lakebase_testing.postgres import StockServer
-from lakebase_testing.stock_twin import in_stock, stock_server
+from lakebase_testing.stock_twin import Side, in_stock, stock_server
 
 TABLES = """
 CREATE TABLE tenant (id int PRIMARY KEY, name text);
@@ -55,6 +55,8 @@ class History:
     """Must go back."""
     kept: str = "SELECT"
     """Comes first, and must stay."""
+    meanwhile: str = "SELECT"
+    """Is committed after the command has read the rows, and must stay."""
     conflicts: dict[str, str] = field(default_factory=dict[str, str])
     """A part of the reason, by the table."""
     condition: str = "tenant_id = 7"
@@ -104,7 +106,26 @@ HISTORIES = {
         kept="DELETE FROM sites; INSERT INTO sites VALUES (2, 8, 'a.example')",
         conflicts={"public.sites": "has its value", "public.pages": "is another", "public.tokens": "is gone"},
     ),
+    "nor if the key is taken while the command runs": History(
+        "DELETE FROM audit WHERE tenant_id = 7",
+        kept="DELETE FROM sites",
+        meanwhile="INSERT INTO sites VALUES (1, 8, 'b.example')",
+        conflicts={"public.sites": "has its value", "public.pages": "is gone", "public.tokens": "is another"},
+    ),
 }
+
+
+class Interrupter(Person):
+    """Commits a statement when the command begins to compare its rows with the present."""
+
+    def __init__(self, side: Side, statement: str) -> None:
+        super().__init__(0)
+        self.side, self.pending = side, [statement]
+
+    def progress(self, text: str) -> None:
+        """Shows nothing."""
+        if text.startswith("comparing") and self.pending:
+            self.side.run(self.pending.pop())
 
 
 @pytest.fixture(scope="module")
@@ -168,18 +189,19 @@ def test_wrong_condition_is_refused_with_its_cause(shell: PrimaryShell, conditio
 @pytest.mark.parametrize("name", HISTORIES)
 def test_only_the_customers_commits_go_back(server: StockServer, shell: PrimaryShell, name: str) -> None:
     """The judge is the past, after it has run the commits that must stay. Regression: each case failed or left wrong rows."""
-    history, (past, present) = HISTORIES[name], (in_stock(server, it) for it in ("past", "present"))
+    history, (past, present) = (HISTORIES[name], (in_stock(server, it) for it in ("past", "present")))
     for copy in ("past", "present"):
         in_stock(server).run(f"DROP DATABASE IF EXISTS {copy}", f"CREATE DATABASE {copy} OWNER app TEMPLATE shop")
     present.run(history.kept, history.wrong)
     customer = Customer((history.condition,), takes_shared=history.takes_shared)
+    person = Interrupter(present, history.meanwhile)
     choices = Choices(applies=True, skips_conflicts=True, excepted=history.excepted)
 
     with ExitStack() as stack:
         then, now = (open_moment(stack, shell, it, it) for it in ("past", "present"))
-        outcome = take_back_between(Person(0), Effect(""), "0/1", then, now, customer, choices)
+        outcome = take_back_between(person, Effect(""), "0/1", then, now, customer, choices)
 
-    past.run(history.kept)
+    past.run(history.kept, history.meanwhile)
     assert present.contents() == past.contents()
     reasons = {table.table: it.reason for table in outcome.tables for it in table.conflicting_rows}
     assert reasons.keys() == history.conflicts.keys()

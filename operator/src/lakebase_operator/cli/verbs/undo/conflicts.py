@@ -69,20 +69,6 @@ def mark_moves_of_excepted(live: Session, steps: Steps, partition: str, *, has_l
     """)
 
 
-def mark_replaced_parents(live: Session, steps: Steps, key: ForeignKey, parents: Sequence[Steps]) -> None:
-    """Marks the steps that would attach a row to another parent than its earlier one, since that parent now holds the key."""
-    columns = ", ".join(f"(old).{column}" for column in key.parent_columns)
-    earlier = " UNION ALL ".join(f"SELECT {columns} FROM {it.name}" for it in parents)
-    same = equal("t", key.parent_columns, key.operators, "(s.old)", key.child_columns)
-    why = literal(f"the row that it would refer to by {readable(key.name)} is another one, or another customer's")
-    with linear_joins(live):
-        live.run(f"""
-            UPDATE {steps.name} s SET conflict = {why}
-            WHERE s.conflict IS NULL AND {_changes(key.child_columns)} AND EXISTS (SELECT FROM ({earlier}) t WHERE {same})
-              AND EXISTS (SELECT FROM {key.parent} t WHERE {same} {_stays(parents)} OFFSET 0)
-        """)
-
-
 def check_written(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> list[Refusal]:
     """Checks the constraints on the rows as they were written, since other transactions have gone on meanwhile."""
     _lock_parents(live, plan, keys)
@@ -134,6 +120,12 @@ def _foreign_violations(steps: Steps, key: ForeignKey, pending: Sequence[Steps])
             *(f"NOT {restored(each, same('(o.old)', '(s.old)'))}" for each in parents),
         ]
         yield steps, _orphaned(key), " AND ".join(conditions)
+        if steps.needs_same_parents and parents:
+            columns = ", ".join(f"(s.old).{column}" for column in key.parent_columns)
+            is_lost = f"s.conflict IS NOT NULL AND (s.is_shared OR {_changes(key.parent_columns)})"
+            lost = " UNION ALL ".join(f"SELECT {columns} FROM {each.name} s WHERE {is_lost}" for each in parents)
+            why = f"the row that it would refer to by {readable(key.name)} is another one, or another customer's"
+            yield steps, why, f"{conditions[0]} AND EXISTS (SELECT FROM ({lost}) p WHERE {same('p', '(s.old)')})"
     if steps.table.oid in key.parent_tables and steps.touches(key.parent_columns):
         index = next((unique for unique in steps.uniques if set(unique.columns) == set(key.parent_columns)), None)
         if index is None:

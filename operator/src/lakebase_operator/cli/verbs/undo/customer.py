@@ -9,7 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from lakebase_operator.api.point_in_time import Time, parse_moment
 from lakebase_operator.api.quantities import parse_lsn
@@ -17,7 +17,6 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.undo.changes import adopt_labels
 from lakebase_operator.cli.verbs.undo.choices import Choices
-from lakebase_operator.cli.verbs.undo.conflicts import mark_replaced_parents
 from lakebase_operator.cli.verbs.undo.customer_rows import CustomerRows
 from lakebase_operator.cli.verbs.undo.customer_scope import Prober, Schema, Scope, find_scope, read_schema
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
@@ -137,7 +136,6 @@ def take_back_between(
             present = stack.enter_context(open_present(now.shell, person, now.superuser, effect, plan, choices))
             plan = _load(present, plan, olds, news)
             shared = 0 if customer.takes_shared else _mark_shared(present.live, plan, olds, news)
-            _mark_replaced_parents(present.live, plan, now.schema)
             _mark_removed_partitions(present.live, plan, olds, now.schema)
         outcome = CustomerOutcome(
             *(None, now.database, (), tuple(dict.fromkeys(choices.excepted)), ()),
@@ -252,7 +250,7 @@ def _choose_rows(
         rows.add_by_key("shared", other, keys)
     for rows in (olds, news):
         rows.follow("shared")
-    return sorted(plan, key=lambda steps: steps.table.name)
+    return sorted((replace(steps, needs_same_parents=True) for steps in plan), key=lambda steps: steps.table.name)
 
 
 def _load(present: Present, plan: Sequence[Steps], olds: CustomerRows, news: CustomerRows) -> list[Steps]:
@@ -275,20 +273,12 @@ def _mark_shared(live: Session, plan: Sequence[Steps], olds: CustomerRows, news:
             for steps in (steps for steps in plan if steps.table.oid in oids):
                 (marked,) = live.run(f"""
                     WITH marked AS (
-                      UPDATE {steps.name} s SET conflict = o.why FROM pg_temp.shared_{at} o
+                      UPDATE {steps.name} s SET conflict = o.why, is_shared = true FROM pg_temp.shared_{at} o
                       WHERE s.conflict IS NULL AND o.relation = {steps.table.oid} AND o.place = s.{at} RETURNING 1
                     ) SELECT count(*) FROM marked
                 """)
                 count += int(marked)
     return count
-
-
-def _mark_replaced_parents(live: Session, plan: Sequence[Steps], now: Schema) -> None:
-    """A foreign key is satisfied by any row with the key, also if another customer has taken that key since."""
-    for link, key in now.keys.items():
-        if parents := [steps for steps in plan if steps.table.root == link.parent]:
-            for steps in (steps for steps in plan if steps.table.root == link.child):
-                mark_replaced_parents(live, steps, key, parents)
 
 
 def _mark_removed_partitions(live: Session, plan: Sequence[Steps], olds: CustomerRows, now: Schema) -> None:

@@ -66,6 +66,8 @@ class Steps:
     """Tells apart the steps of several transactions."""
     kept: tuple[str, ...] = ()
     """The columns of `--keep-column`."""
+    needs_same_parents: bool = False
+    """A row may not refer to a row that has taken its parent's key, or to a parent that `is_shared` with another customer."""
     counted: Work | None = None
 
     @property
@@ -188,7 +190,7 @@ def pair_rows(live: Confined, steps: Steps) -> None:
         ANALYZE pg_temp.olds (key, at, newest), pg_temp.news (key, at, newest);
         CREATE TABLE {steps.name} (
           id bigint, was text COLLATE "C", became text COLLATE "C", was_at tid, became_at tid, is_in_place bool, place tid,
-          conflict text, is_merged bool, clashes int2[], old {table.name}, new {table.name})
+          conflict text, is_merged bool, is_shared bool, clashes int2[], old {table.name}, new {table.name})
     """)
     live.run(f"""
         CREATE OR REPLACE TEMP VIEW pairs AS {_pairs(live)};
