@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import astuple
+from datetime import datetime
 from typing import Any
 
 import psycopg
@@ -689,6 +690,8 @@ def test_history_of_a_table_filters_by_key_and_by_rows(lakebase: LocalLakebase, 
         app, "UPDATE t SET tag = gen_random_uuid() WHERE id = 6; SAVEPOINT a; DELETE FROM t WHERE id = 7; ROLLBACK TO a"
     )
     commit(app, "INSERT INTO t (id) VALUES (7), (200) ON CONFLICT DO NOTHING")
+    moment = value(app, "SELECT now()")
+    assert isinstance(moment, datetime)
     deleted = commit(app, "SELECT FROM t WHERE id = 7 FOR KEY SHARE; SAVEPOINT a; DELETE FROM t WHERE id = 7")
     # The newest segment then has only the rest of a record.
     until = str(value(app, "SELECT pg_logical_emit_message(false, 'long', repeat('x', 17 << 20), true)::text"))
@@ -703,6 +706,7 @@ def test_history_of_a_table_filters_by_key_and_by_rows(lakebase: LocalLakebase, 
     assert listed(key=7) == [loaded, noted, deleted]
     assert listed(key={"word": "it's 7", "id": 60}) == [other]
     assert listed(min_rows=3) == [loaded, other]
+    assert [str(it.transaction) for it in database.history("t", since=moment).entries] == [deleted]
     with pytest.raises(api.Error, match='--key: invalid input syntax for type uuid: "7"'):
         listed(key={"tag": 7})
 
