@@ -123,6 +123,7 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
 
     refusal = stored(lakebase).command("revert", xid, check=False).stderr
     stopped = lakebase.command("revert", xid, "--apply", "--whole-rows", "--except=of_b", check=False)
+    assert lakebase.command("revert", check=False).returncode == 2
 
     assert "public.bag belongs to a, public.of_b belongs to b" in refusal
     assert stopped.returncode == 1

@@ -1,6 +1,7 @@
 """`recover`, and `revert` of random mistakes, on one lakebase. Stock PostgreSQL says what the result must be."""
 
 import json
+import os
 import re
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -616,7 +617,11 @@ def test_planted_bug_for_one_customer_is_noticed(
 
 @pytest.mark.promise("One customer returns to a time, and all others keep their commits")
 def test_customer_of_pagila_goes_back_while_others_rent(lakebase: LocalLakebase, stock: StockServer) -> None:
-    """From Python, with a time. Films and addresses are shared, so they keep their changes, and the preview says so."""
+    """From Python, with a time. Films and addresses are shared, so they keep their changes, and the preview says so.
+
+    The others rent for LAKEBASE_UNDO_SECONDS before the revert begins: 3600, with `--timeout 0`, goes back an hour.
+    """
+    seconds = float(os.environ.get("LAKEBASE_UNDO_SECONDS", "0"))
     shared = "UPDATE film SET rental_rate = 9.99; UPDATE address SET phone = '0' WHERE address_id = 7"
     rented, has_ended = list[str](), Event()
 
@@ -629,7 +634,7 @@ def test_customer_of_pagila_goes_back_while_others_rent(lakebase: LocalLakebase,
 
     def rent(side: Side) -> None:
         with side.connect() as connection:
-            while not has_ended.wait(0.1):
+            while not has_ended.wait(max(0.1, seconds / 2000)):
                 rented.append(renting(2000 + len(rented), 8 + len(rented) % 30))
                 connection.execute(rented[-1].encode())
 
@@ -647,6 +652,7 @@ def test_customer_of_pagila_goes_back_while_others_rent(lakebase: LocalLakebase,
         with ThreadPoolExecutor() as threads:
             renter = threads.submit(rent, ours)
             try:
+                hold(seconds)
                 preview = stored(lakebase).command("revert", *wanted).stdout
                 database = api.local(lakebase.directory.root)
                 outcome = database.revert_rows("customer_id = 7", to=moment, database="rentals", apply=True)

@@ -8,6 +8,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 
+from click import UsageError
+
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
@@ -72,7 +74,7 @@ def revert(
     timeout: float,
     as_json: bool,
 ) -> None:
-    """Prints the outcome. Raises: CommandFailed, also after the outcome if conflicts have stopped `--apply`."""
+    """Prints the outcome. Raises: CommandFailed, also after the outcome if conflicts have stopped `--apply`; UsageError."""
     choices = Choices(
         applies=applies,
         skips_conflicts=skips_conflicts,
@@ -85,7 +87,7 @@ def revert(
     )
     customer, command = Customer(tuple(conditions), to, before, database, takes_shared), target.command("revert")
     if bool(transactions) == (customer != Customer(())):
-        raise CommandFailed(
+        raise UsageError(
             f"give either transactions, as in `{command} 81240`, "
             f"or a moment and a condition, as in `{command} --to 14:05 --where 'tenant_id = 7'`"
         )

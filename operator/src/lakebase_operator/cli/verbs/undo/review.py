@@ -24,6 +24,7 @@ SQL_BEGIN = (
     "-- For a review. Unlike --apply, these statements do not check for conflicts, and they need a superuser.",
     "BEGIN;",
     "SET LOCAL session_replication_role = replica;  -- No trigger fires, and no foreign key is checked.",
+    "SET LOCAL lc_monetary = 'C';  -- Amounts of the type money are written in this form.",
 )
 
 _Row = dict[Column, str | None]
