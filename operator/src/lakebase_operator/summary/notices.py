@@ -139,6 +139,7 @@ def _disks(situation: Situation) -> Iterator[Notice]:
         effect = "Commits wait until there is space" if stops else "Commits go on with the other copies of the WAL"
         text = f"The disk is full on {_safekeepers(full)}. {effect}, and nothing is lost."
         text += " Small ones may still fit into the last WAL file." if stops else ""
+        text += f" A disk counts as full until more than {size_text(_RESERVE_BYTES)} are free."
         yield Notice(Weight.OUTAGE if stops else Weight.PROBLEM, text, advice=advice)
         return
     if situation.access.up and any(free < _FULL_BYTES for free in situation.measured.free_bytes.values()):

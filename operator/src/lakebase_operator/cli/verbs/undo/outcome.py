@@ -178,10 +178,10 @@ def _table_lines(table: TableOutcome, outcome: Outcome, view: str) -> list[str]:
             f"    and {table.conflicts - _SHOWN_MAX:,} more{f' (--json lists up to {_LISTED_MAX:,})' * (not view)}"
         )
     if table.conflicting_columns and not view:
-        lines.append(
-            f"    Later transactions also changed {_columns(table.conflicting_columns)}. "
-            "With --keep-column, a column keeps its present values."
-        )
+        # Keeping the only column that the mistake has changed would leave nothing to revert.
+        has_others = len({*table.columns, *table.conflicting_columns}) > 1
+        advice = " With --keep-column, a column keeps its present values." * has_others
+        lines.append(f"    Later transactions also changed {_columns(table.conflicting_columns)}.{advice}")
     return lines
 
 

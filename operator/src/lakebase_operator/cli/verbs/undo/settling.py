@@ -174,6 +174,7 @@ def _take_back(
 def _write(present: Present, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> Mapping[Steps, Written]:
     """Marks conflicts until all other rows can be written, and leaves them written."""
     live, refusals = present.live, list[conflicts.Refusal]()
+    doing = "writing" if present.choices.applies else "trying out"
     for trial in range(_TRIALS_MAX):
         present.person.progress("checking the rows against the keys")
         conflicts.mark_refused(live, refusals)
@@ -181,8 +182,8 @@ def _write(present: Present, plan: Sequence[Steps], keys: Sequence[ForeignKey]) 
         live.run("SAVEPOINT trial")
         results: dict[Steps, Written] = {}
         for steps in plan:
-            with present.working_on(steps, "writing"):
-                show = partial(present.show, steps, "writing")
+            with present.working_on(steps, doing):
+                show = partial(present.show, steps, doing)
                 results[steps] = carry_out(live, steps, keys, show, reinserts=trial < _TRIALS_REINSERTING)
         refusals = [it for result in results.values() for it in result.refusals]
         if not (refusals := refusals or conflicts.check_written(live, plan, keys)):
