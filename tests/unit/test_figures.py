@@ -16,7 +16,8 @@ from bench.report import Row, compare, fact
 
 TOP = Path(__file__).parents[2]
 PAGE = "docs/reference/benchmarks.md"
-FILES = ("scripts/figures", "docs/benchmarks.json", PAGE)
+GOALS = "docs/internals/profiles.md"
+FILES = ("scripts/figures", "docs/benchmarks.json", PAGE, GOALS)
 
 
 @pytest.fixture
@@ -58,9 +59,10 @@ def test_every_goal_against_the_peer_is_shown() -> None:
     """No loss may be left out. The two exceptions are a count of bytes and a win of an earlier engine."""
     goals = {name for name, row in stored().items() if name.startswith(("J-", "rig-")) and row["goal"]}
 
-    shown = (TOP / PAGE).read_text()
+    for page in (PAGE, GOALS):
+        shown = (TOP / page).read_text()
 
-    assert {name for name in goals if f"| {name} |" not in shown} == {"J-safekeeper", "rig-half-beside-p99"}
+        assert {name for name in goals if f"| {name} |" not in shown} == {"J-safekeeper", "rig-half-beside-p99"}
 
 
 def test_the_page_names_the_slowdown_of_the_rig() -> None:
