@@ -1,4 +1,7 @@
-"""What each member of a system has used: processor time, memory, bytes and kernel events. Knows nothing about what the members are."""
+"""What each member of a system has used: processor time, memory, bytes and kernel events.
+
+Knows nothing about what the members are.
+"""
 
 import os
 from collections.abc import Iterable, Mapping

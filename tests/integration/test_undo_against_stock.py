@@ -519,6 +519,7 @@ PLANTED_BUGS = {
 
 
 @pytest.mark.soak
+@pytest.mark.promise("A revert takes back one transaction, and keeps all others")
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
 @pytest.mark.usefixtures("app")
 def test_planted_bug_is_noticed(

@@ -180,8 +180,8 @@ def test_wal_stays_while_a_safekeeper_lacks_it(shared: SharedCluster) -> None:
 
 
 def test_a_new_slot_gets_its_wal_back_and_keeps_it(shared: SharedCluster) -> None:
-    """A physical slot begins at the last checkpoint, and its reader at the start of that segment. Safekeepers do not know the slot,
-    and would remove its WAL after the next checkpoint.
+    """A physical slot begins at the last checkpoint, and its reader at the start of that segment. Safekeepers do not know the
+    slot, and would remove its WAL after the next checkpoint.
     """
     with shared.turn() as cluster:
         primary = shared.cold_start()

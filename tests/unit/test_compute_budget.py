@@ -190,7 +190,7 @@ def test_pods_of_a_set_are_adopted_only_if_the_set_was_orphaned(
     assert references(store.objects[SET]) == meta.owned_by(OWNER)
 
 
-@pytest.mark.parametrize(("code", "words"), [(403, "cannot be written: forbidden"), (404, "install crds/")])
+@pytest.mark.parametrize(("code", "words"), [(403, "cannot be written: forbidden"), (404, "install the CRDs")])
 def test_a_set_that_cannot_be_written_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, words: str
 ) -> None:

@@ -179,6 +179,7 @@ def test_a_project_gets_no_library_for_kubernetes(user: Installation, first_up: 
 
 
 @pytest.mark.soak
+@pytest.mark.promise("The fixture lakebase_branch gives each test a fresh branch of one seed")
 def test_the_fixture_works_beside_the_most_used_plugins(projects: Projects, wheel: Path) -> None:
     """All of them are loaded, and each is used. A rerun of the last test may set up the session's fixtures again."""
     install_client(projects.user, wheel, "plugins")
@@ -195,6 +196,7 @@ def test_the_fixture_works_beside_the_most_used_plugins(projects: Projects, whee
 
 
 @pytest.mark.soak
+@pytest.mark.promise("The next run of pytest deletes the branches of a killed run, and none of a running one")
 @pytest.mark.parametrize("branches", [1, 3])
 def test_an_interrupted_run_leaves_no_branch(projects: Projects, branches: int) -> None:
     """Ctrl-C reaches the helper process, too. It comes while the seed is made, or while the first tests' branches are."""

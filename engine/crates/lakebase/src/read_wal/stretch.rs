@@ -74,9 +74,11 @@ pub(super) struct StretchReader {
     first: Option<RecordInfo>,
     next_xid: Option<u32>,
     commits: Vec<Commit>,
-    /// By the first four fields of a [`Write`].
-    writes: BTreeMap<(u32, &'static str, u32, u32), (i64, Vec<u16>)>,
+    writes: BTreeMap<WriteKey, (i64, Vec<u16>)>,
 }
+
+/// The first four fields of a [`Write`].
+type WriteKey = (u32, &'static str, u32, u32);
 
 impl StretchReader {
     /// `begin` is the start of a segment. The rest of a record that began earlier is skipped.
