@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Literal
 
 import pytest
+import yaml
 
 from lakebase_testing.documents import furnish
 from lakebase_testing.helm import USUAL, install
-from lakebase_testing.kubernetes import READY_SECONDS, Lakebase, Namespace, run
+from lakebase_testing.kubernetes import READY_SECONDS, Document, Lakebase, Namespace, object_store, run
 from lakebase_testing.kubernetes_findings import findings
 from lakebase_testing.kubernetes_operator import wait_operator
 
@@ -74,6 +75,23 @@ def lakebase(namespace: Namespace) -> Lakebase:
     found = Lakebase(namespace)
     found.wait_ready()
     return found
+
+
+@pytest.fixture
+def first_region(namespace: Namespace, request: pytest.FixtureRequest) -> Iterator[Namespace]:
+    """The east. Its store has other keys than that of `namespace`, the west, whose keys are in the Secret `west`."""
+    east, failures = Namespace(f"{namespace.name}-east", has_object_store=False), request.session.testsfailed
+    east.kubectl("apply", "-f", "-", text=object_store().replace("for-trying-only", "of-the-east"))
+    keys: Document = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "west"}}
+    east.kubectl(
+        "apply", "-f", "-", text=yaml.safe_dump(keys | {"data": namespace.get("secret", "objectstore")["data"]})
+    )
+    east.kubectl("rollout", "status", "deployment/objectstore", "--timeout=180s", seconds=200)
+    yield east
+    if request.session.testsfailed > failures:
+        print(findings(east.name, f"{request.path.stem}-east"))
+    if not os.environ.get("LAKEBASE_E2E_KEEP"):
+        east.delete(wait=False)
 
 
 @pytest.fixture

@@ -1,8 +1,6 @@
 """A standby takes over from a lakebase that is cut off. Two namespaces are the regions, and each has an S3 server."""
 
-import os
 import re
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -15,58 +13,17 @@ from lakebase_testing.kubernetes import (
     Lakebase,
     Namespace,
     Writer,
-    object_store,
-    run,
     run_client,
     sql,
     wait_for,
 )
 from lakebase_testing.kubernetes_branch import typed_status
-from lakebase_testing.kubernetes_findings import findings
 from lakebase_testing.kubernetes_operator import NAMESPACE
-from lakebase_testing.regions import MOVED, reported_moment, streaming_to
+from lakebase_testing.kubernetes_regions import BOTH, OWN_STORE, Typed, name_contexts, share_authority, wait_reason
+from lakebase_testing.regions import reported_moment, streaming_to
 
 _URL = "s3://backups/demo"
-# New members keep the nodes busy. A primary that stood still for the default 1.5 s would be replaced under a client.
-_BOTH: Document = {
-    "compute": {"replicas": 0, "cache": {"size": "1Gi"}},
-    "pageServers": {"shards": 1},
-    "failover": {"detection": "10s"},
-    "certificateAuthority": {"secretName": "company"},
-}
 _VERIFYING = {"PGSSLMODE": "verify-full", "PGSSLROOTCERT": "/tmp/company.crt"}
-_OWN_STORE = {"endpoint": "http://objectstore:9000", "credentials": {"secretName": "objectstore"}}
-
-Typed = Callable[..., str]
-
-
-@pytest.fixture
-def first_region(namespace: Namespace, request: pytest.FixtureRequest) -> Iterator[Namespace]:
-    """The east. Its store has other keys than that of `namespace`, the west, whose keys are in the Secret `west`."""
-    east, failures = Namespace(f"{namespace.name}-east", has_object_store=False), request.session.testsfailed
-    east.kubectl("apply", "-f", "-", text=object_store().replace("for-trying-only", "of-the-east"))
-    keys: Document = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "west"}}
-    east.kubectl(
-        "apply", "-f", "-", text=yaml.safe_dump(keys | {"data": namespace.get("secret", "objectstore")["data"]})
-    )
-    east.kubectl("rollout", "status", "deployment/objectstore", "--timeout=180s", seconds=200)
-    yield east
-    if request.session.testsfailed > failures:
-        print(findings(east.name, "test_standby-east"))
-    if not os.environ.get("LAKEBASE_E2E_KEEP"):
-        east.delete(wait=False)
-
-
-def share_authority(directory: Path, *regions: Namespace) -> str:
-    """Puts a company's authority into the Secret `company` of each region; returns its certificate."""
-    certificate, key = directory / "company.crt", directory / "company.key"
-    run(
-        "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "3650",
-        "-subj", "/CN=company", "-addext", "keyUsage=critical,keyCertSign", "-keyout", str(key), "-out", str(certificate),
-    )  # fmt: skip
-    for region in regions:
-        region.kubectl("create", "secret", "tls", "company", f"--cert={certificate}", f"--key={key}")
-    return certificate.read_text()
 
 
 def close_store(region: Namespace) -> None:
@@ -81,22 +38,6 @@ def close_store(region: Namespace) -> None:
     region.kubectl("apply", "-f", "-", text=yaml.safe_dump(policy))
 
 
-def name_contexts(typed: Typed, **regions: Namespace) -> None:
-    """Gives the reader's kubeconfig a context for each region, as the procedures of the manual assume."""
-    cluster, user = (
-        typed(f"kubectl config view --minify -o 'jsonpath={{.contexts[0].context.{key}}}'").strip()
-        for key in ("cluster", "user")
-    )
-    for name, region in regions.items():
-        typed(f"kubectl config set-context {name} --cluster '{cluster}' --user '{user}' --namespace {region.name}")
-
-
-def wait_reason(lakebase: Lakebase, kind: str, *reasons: str) -> None:
-    """Waits until a condition has one of these reasons."""
-    what = f"{lakebase.namespace.name}: {kind} is {' or '.join(reasons)}"
-    wait_for(what, lambda: lakebase.condition(kind).startswith(reasons), 180, lambda: str(lakebase.status()))
-
-
 @pytest.mark.promise("A promoted standby has every commit up to the reported moment, and its source fences itself")
 def test_standby_takes_over_from_a_region_that_is_cut_off(
     namespace: Namespace, first_region: Namespace, tmp_path: Path, typed: Typed
@@ -104,7 +45,7 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
     """A client keeps the password of the east, and trusts only the company's authority."""
     authority = share_authority(tmp_path, namespace, first_region)
     to = {"url": _URL, "endpoint": f"http://objectstore.{namespace.name}:9000", "credentials": {"secretName": "west"}}
-    east = Lakebase(first_region, **_BOTH, backup=streaming_to(_URL) | {"to": to, "maxLoss": "30s"})
+    east = Lakebase(first_region, **BOTH, backup=streaming_to(_URL) | {"to": to, "maxLoss": "30s"})
     east.wait_ready()
     writer, client = Writer(east), run_client(east, "client", _VERIFYING | {"COMPANY": authority})
     assert client("""echo "$COMPANY" >"$PGSSLROOTCERT" && psql -AtXc 'SELECT current_user'""") == "app"
@@ -115,7 +56,7 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
     password = first_region.kubectl("get", "secret", "demo-app", "--template={{.data.password | base64decode}}")
     namespace.kubectl("create", "secret", "generic", "demo-app", f"--from-literal=password={password}")
     verify = {"sql": "SELECT count(*) > 10 FROM written"}
-    west = Lakebase(namespace, **_BOTH, standby={"from": _URL, **_OWN_STORE, "verify": verify})
+    west = Lakebase(namespace, **BOTH, standby={"from": _URL, **OWN_STORE, "verify": verify})
     wait_reason(west, "Streaming", "StreamCurrent")
     assert re.search(r"is a standby.*was \d+\.\d s behind", said := west.command("status"), re.DOTALL), said
     verified = wait_for(
@@ -163,40 +104,3 @@ def test_standby_takes_over_from_a_region_that_is_cut_off(
     assert logins.startswith("SameLogins"), logins
     returned = typed(*on_kubernetes(commands("docs/operations/lost-region.md", "When the first region returns")))
     assert re.search("A standby has taken over, so.*written", returned, re.DOTALL), returned
-
-
-@pytest.mark.promise("The commands of the manual work as they are written")
-def test_planned_move_and_the_way_back_lose_nothing(
-    namespace: Namespace, first_region: Namespace, tmp_path: Path, typed: Typed
-) -> None:
-    """Both streams go to the store of the west, below different prefixes."""
-    share_authority(tmp_path, namespace, first_region)
-    name_contexts(typed, east=first_region, west=namespace)
-    from_afar = {"endpoint": f"http://objectstore.{namespace.name}:9000", "credentials": {"secretName": "west"}}
-    back = "s3://backups/back"
-    east = Lakebase(first_region, **_BOTH, backup=streaming_to(_URL) | {"to": {"url": _URL, **from_afar}})
-    east.wait_ready()
-    sql(east, "CREATE TABLE visits AS SELECT 'Lisbon' AS place")
-    wait_reason(east, "Streaming", "StreamCurrent")
-    standby = {"from": _URL, "prove": "never", **_OWN_STORE}
-    west = Lakebase(
-        namespace, **_BOTH, standby=standby, backup=streaming_to(back) | {"to": {"url": back, **_OWN_STORE}}
-    )
-    wait_reason(west, "Streaming", "StreamCurrent")
-
-    assert MOVED.search(said := typed(*on_kubernetes(commands("docs/operations/planned-move.md", "Move")))), said
-
-    sql(west, "INSERT INTO visits VALUES ('Porto')")
-    wait_for("the west's own stream", lambda: (it := typed_status(west)).stream and it.holds("Streaming"), 180)
-    old = first_region.get("lakebase", "demo")
-    spec = {**old["spec"], "standby": {"from": back, "prove": "never", **from_afar}}
-    new = {"apiVersion": old["apiVersion"], "kind": old["kind"], "metadata": {"name": "demo-east"}, "spec": spec}
-    (tmp_path / "east-2.yaml").write_text(yaml.safe_dump(new))
-
-    said = "\n".join(map(typed, on_kubernetes(commands("docs/operations/way-back.md", "Return"))))
-
-    assert MOVED.search(said), said
-    assert "new password" not in said
-    assert "Lisbon,Porto" in typed(
-        "kubectl lakebase psql demo-east -- -Atc \"SELECT string_agg(place, ',' ORDER BY place) FROM visits\""
-    )
