@@ -53,7 +53,8 @@ def test_released_command_lines_stay_valid(parse: Parse) -> None:
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("lakebase up", {"ui": None, "port": None, "root": Path(".lakebase"), "foreground": False}),
+        ("lakebase up", {"ui": None, "port": None, "root": None, "foreground": False}),
+        ("lakebase status", {"root": Path(".lakebase")}),
         ("lakebase up --ui --no -f=a --dir x --dir=y=z", {"ui": False, "file": Path("a"), "root": Path("y=z")}),
         ("lakebase up -fa=b --ui", {"file": Path("a=b"), "ui": True}),
         ("lakebase restore --undo -y", {"undo": "", "yes": True, "to": None}),

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import cast
 
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
@@ -60,14 +61,14 @@ from lakebase_operator.platform.local.state_files import present_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 
 
-def with_place_for_up(verb: Callable[..., int], root: Path | None, *, file: Path | None, **options: object) -> int:
+def with_place_for_up(verb: Callable[..., int], root: Path | None, **options: object) -> int:
     """Runs `up` on the directory of `--dir`, or on the nearest lakebase unless the file describes one of another name."""
-    directory = Directory.named(found := root or default_directory())
+    directory, file = Directory.named(found := root or default_directory()), cast("Path | None", options["file"])
     # A pipe can be read only once.
     may_differ = root is None and found != DEFAULT and file is not None and file.is_file()
     if may_differ and read_wish(directory, file).manifest.metadata.name != directory.settings().name:
         directory = Directory.named(DEFAULT)
-    return verb(directory, file=file, **options)
+    return verb(directory, **options)
 
 
 def bring_up(
