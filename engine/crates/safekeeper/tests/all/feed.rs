@@ -220,12 +220,13 @@ fn small_commits_gather_for_one_batch_in_20_ms() {
     }
     let end = settle(&cluster, &mut writer);
 
+    // Batches without records, such as the answer to the registration, leave nothing to confirm, so nothing gathers after them.
     let mut batches = 0;
     while subscriber.position < end {
-        subscriber.next().unwrap();
-        batches += 1;
+        let batch = subscriber.next().unwrap();
+        batches += u128::from(batch.after < batch.through);
     }
-    // The first batch only confirms the registration, and the second waits for nothing.
+    // The first batch waits for nothing, and the news of the writer's term ends one wait.
     let batches_max = 2 + begun.elapsed().as_millis() / 20;
     assert!(batches <= batches_max, "{batches} batches, and at most {batches_max} are allowed");
 }
