@@ -1,11 +1,13 @@
 """One lakebase with `size: small`: its replica, its page server on the node's disk, and a pod that no node takes."""
 
 import json
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from lakebase_testing.kubernetes import Lakebase, wait_for
+from simulated_nodes.api_server import NotFound
 from simulated_nodes.direct_namespace import DirectNamespace
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.simulation import Simulation
@@ -80,9 +82,12 @@ def test_page_server_comes_back_if_no_node_takes_its_changed_pod(small: Lakebase
         "message": "no room",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     }
-    namespace.patch_status("pod", name, {"conditions": [waits]})
 
     def is_back() -> bool:
+        # The operator may still replace the gated pod, for a new generation. So each gated pod is told that it has no room.
+        if any(it["spec"].get("schedulingGates") for it in namespace.listed("pod") if it["metadata"]["name"] == name):
+            with suppress(NotFound):
+                namespace.patch_status("pod", name, {"conditions": [waits]})
         is_former = f"{name} has its former pod, since no node took the declared one: no room" in small.condition(
             "Degraded"
         )
