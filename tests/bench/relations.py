@@ -129,7 +129,8 @@ def _add_replica(lakebase: LocalLakebase, source: Source) -> float:
             "the replicas", lambda it, n=replicas: it.members.replicas == f"{n}/{n}", LIMIT_SECONDS
         )
     seconds = time.perf_counter() - began_at
-    (replica,) = set(lakebase.computes()) - {status.primary}
+    # Not by the directories: the files of the previous replica may still be being removed.
+    (replica,) = {it.name for it in status.computes} - {status.primary}
     _check(lakebase, replica, source)
     print(f"  new replica: {seconds:.2f} s", flush=True)
     return seconds
