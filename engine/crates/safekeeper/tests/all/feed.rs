@@ -10,7 +10,7 @@ use filter::{Batch, Item, WINDOW_BYTES, WalFilter};
 use layers::{HashRange, ShardGeneration, ShardId, Striping};
 use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline, Term, WriterId};
 use serde_json::{Value, json};
-use wal::{RecordSpec, Scanner};
+use wal::{RecordSpec, Scanner, main_data, rmgr};
 use wire::append::{BatchAssembler, ErrorCode, FeedProgress, Message, Purpose, encode_to_vec};
 
 use crate::harness::{
@@ -215,10 +215,14 @@ fn small_commits_gather_for_one_batch_in_20_ms() {
     let mut writer = Writer::elect(&cluster, 1);
     let begun = Instant::now();
     let mut subscriber = Subscriber::connect(&cluster.safekeepers[1], 0, 1, beginning());
+    // `Writer::commit` would write records of up to 20 kB.
     for _ in 0..200 {
-        writer.commit(100);
+        writer.put(RecordSpec { rmgr: rmgr::XLOG, info: 0x20, xid: 0, payload: &main_data(b"small") });
+        let end = writer.propose();
+        writer.run(|writer| writer.committed >= end);
     }
     let end = settle(&cluster, &mut writer);
+    assert!(end.bytes_since(START) < 256 << 10, "so much WAL is worth a batch at once");
 
     // Batches without records, such as the answer to the registration, leave nothing to confirm, so nothing gathers after them.
     let mut batches = 0;
