@@ -41,9 +41,20 @@ const CAUGHT_UP_BYTES: u64 = 1 << 20;
 /// How long a replica waits until it has caught up. After that it fetches anyway: a replica that lags has clients, too.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 
+/// The pause after each piece of a replica on which no process has waited for a block meanwhile: 1 GiB then takes a minute. Replicas
+/// start after each failover and each wake, and would take most of the page servers' time from the new primary.
+const IDLE_REPLICA_PAUSE: Duration = Duration::from_millis(100);
+
+/// The compute that fetches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fetcher {
+    Primary,
+    Replica,
+}
+
 /// Fetches the last primary's hot blocks for a new primary.
 pub async fn fetch_hot_blocks(cache: Rc<Cache>, listed: Vec<BlockName>) {
-    fetch(&cache, listed, "the last primary's", || false).await;
+    fetch(&cache, listed, Fetcher::Primary).await;
 }
 
 /// Fetches the primary's hot blocks for a replica, once it has replayed up to about `end`. Earlier, replay would have to apply the
@@ -57,18 +68,19 @@ pub async fn fetch_hot_blocks_on_replica(cache: Rc<Cache>, listed: Vec<BlockName
             return;
         }
     }
-    fetch(&cache, listed, "the primary's", || cache.setup.area.is_writer()).await;
+    fetch(&cache, listed, Fetcher::Replica).await;
 }
 
 /// Fetches the `listed` blocks, which begin with the hottest, into at most three quarters of the cache. Ends at the first failed
-/// fill, or when `is_over`. `whose` names the list in the log.
-async fn fetch(cache: &Cache, listed: Vec<BlockName>, whose: &str, is_over: impl Fn() -> bool) {
+/// fill.
+async fn fetch(cache: &Cache, listed: Vec<BlockName>, fetcher: Fetcher) {
     if cache.setup.limits.evict == Evict::Always {
         return;
     }
     let blocks = order_of_fetching(listed, (eviction::capacity_blocks(cache) / 4 * 3) as usize);
     let (began, map) = (driver::now(), cache.setup.blocks.map());
-    let failures = map.counters().failures;
+    let (failures, mut waits) = (map.counters().failures, map.counters().waits);
+    let is_promoted = || fetcher == Fetcher::Replica && cache.setup.area.is_writer();
     let files = files_of(cache, &blocks);
     let (mut rest, mut runs_max, mut fetched) = (&blocks[..], RUNS_MIN, 0);
     while !rest.is_empty() && driver::now().since(began) < FETCH_LIMIT {
@@ -83,11 +95,15 @@ async fn fetch(cache: &Cache, listed: Vec<BlockName>, whose: &str, is_over: impl
         if absent.is_empty() {
             continue;
         }
+        let is_idle = std::mem::replace(&mut waits, map.counters().waits) == waits;
+        if fetcher == Fetcher::Replica && is_idle && fetched > 0 {
+            cache.sleep_or_end(IDLE_REPLICA_PAUSE).await;
+        }
         let has_room = || (!eviction::is_over_limit(cache) || cache.ended.get()).then_some(());
         driver::timeout(ROOM_LIMIT, cache.evicted.until(has_room)).await;
         let is_quiet = || cache.queues.borrow().are_empty().then_some(());
         driver::timeout(YIELD_LIMIT, cache.filled.until(is_quiet)).await;
-        if cache.ended.get() || is_over() || map.counters().failures != failures {
+        if cache.ended.get() || is_promoted() || map.counters().failures != failures {
             break;
         }
         fetched += absent.len();
@@ -98,6 +114,7 @@ async fn fetch(cache: &Cache, listed: Vec<BlockName>, whose: &str, is_over: impl
     }
     cache.fetches_hot_blocks.set(false);
     let total_ms = driver::now().since(began).as_millis();
+    let whose = if fetcher == Fetcher::Primary { "the last primary's" } else { "the primary's" };
     tracing::info!(wanted = blocks.len(), fetched, total_ms, "{whose} hot blocks are fetched");
 }
 

@@ -376,6 +376,20 @@ fn hot_blocks_fill_at_most_three_quarters_of_the_cache() {
     });
 }
 
+/// Each pause takes 100 ms at least, so the bound holds on a machine of any speed.
+#[test]
+fn replica_that_nobody_waits_for_pauses_between_pieces_of_hot_blocks() {
+    on_core(async {
+        let (_server, address) = Server::start(|_| Say::Pages);
+        let shards = [(HashRange::ALL, address.as_str())];
+        let fixture = Fixture::with_role(vfs_abi::ROLE_REPLICA, &shards, 4096, 0, Duration::from_secs(60));
+        let began = driver::now();
+        fetch_hot_blocks_on_replica(fixture.cache.clone(), (0..5 * 256).map(hot).collect(), Lsn(BASE)).await;
+        assert!(fixture.kinds(0..5 * 256).iter().all(|kind| *kind == Kind::Present));
+        assert!(driver::now().since(began) >= Duration::from_millis(400));
+    });
+}
+
 /// Page servers answer no prefetch here. Only one piece is on its way, and no second one follows its failure.
 #[test]
 fn reads_do_not_wait_behind_hot_blocks() {
