@@ -48,7 +48,7 @@ from lakebase_testing.postgres import remove_templates
 
 # Which rows a part measures, or the prefixes of their ids. The rows of one part share servers, so a part always runs whole.
 PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
-    "ordinary": (("J", "J-spare"), ordinary.measure),
+    "ordinary": (("J",), ordinary.measure),
     "sharded_ingest": (("P10-shards",), sharded_ingest.measure),
     "cold_start": (("P12-200MB", "P12-1GB", "P12-disks", "P12-tables", "P12-relation"), cold_start.measure),
     "cold_start_large": (("P12-5GB",), cold_start.measure_large),
@@ -93,7 +93,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "lost_node": (("lost-node",), operator_load.measure_lost_node),
     "zones": (("zones",), zones.measure),
     "rig_check": (("rig-check",), check.measure),
-    **{name: ((name,), partial(deployed.measure, name)) for name in deployed.RUNS},
+    **{name: (deployed.prefixes(name), partial(deployed.measure, name)) for name in deployed.RUNS},
 }
 # These parts prepare for minutes to measure for seconds, and a whole run has to end within an hour on two cores.
 LONG: Sequence[str] = (

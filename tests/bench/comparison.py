@@ -74,17 +74,23 @@ def chosen(jobs: Mapping[str, Job], usual: Iterable[str] = ()) -> dict[str, Job]
 class Comparison:
     """The results of all rounds. `prefix` begins the ids of its rows."""
 
-    def __init__(self, prefix: str, contenders: Mapping[str, Contender], size: Size, rounds: int) -> None:
-        """Measures, and writes what each member used to build/bench/`prefix`-members.txt."""
+    def __init__(
+        self, prefix: str, contenders: Mapping[str, Contender], size: Size, rounds: int, *, loads_once: bool = False
+    ) -> None:
+        """Measures, and writes what each member used to build/bench/`prefix`-members.txt.
+
+        loads_once: each system runs all rounds of a job one after the other, on the same data, instead of starting anew.
+        """
         self._prefix, self._contenders = prefix, contenders
         self.results: defaultdict[tuple[str, str], list[Result]] = defaultdict(list)
         """By contender and job, one for each round."""
-        for done in range(rounds):
+        starts, repeats = (1, rounds) if loads_once else (rounds, 1)
+        for done in range(starts):
             # The order alternates, so that a machine that slows down favours neither system.
             for name in reversed(list(contenders)) if done % 2 else contenders:
-                print(f"  round {done + 1} of {rounds}, {name}", flush=True)
+                print(f"  start {done + 1} of {starts}, {name}", flush=True)
                 with ExitStack() as stack:
-                    self._run(name, contenders[name].start(stack), size)
+                    self._run(name, contenders[name].start(stack), size, repeats)
                 self._write_members()
 
     def rate(self, row: str, job: str, goal: float | None, ours: str = OURS, reference: str = PEER) -> Row:
@@ -116,7 +122,7 @@ class Comparison:
     def _pairs(self, job: str, ours: str, reference: str) -> list[tuple[Result, Result]]:
         return list(zip(self.results[ours, job], self.results[reference, job], strict=True))
 
-    def _run(self, contender: str, system: System, size: Size) -> None:
+    def _run(self, contender: str, system: System, size: Size, repeats: int) -> None:
         jobs = self._contenders[contender].jobs
         if jobs.keys() & ORDINARY.keys() and jobs.keys().isdisjoint(TABLES):
             with system.untimed():
@@ -130,18 +136,10 @@ class Comparison:
             if job.warms_up:
                 job.run(system, replace(size, seconds=max(2, size.seconds // 2)))
                 system.wait_replayed()
-            start, before = system.flush(), system.usage()
-            with kernel_events.counting(system.processes()) as events:
-                begun, idle_before = time.monotonic(), _idle_seconds()
-                done = job.run(system, size)
-                busy = 1 - (_idle_seconds() - idle_before) / (time.monotonic() - begun)
-                late = system.catch_up()
-                system.settle()
-            members = {one: used - before[one] + events.get(one, Usage()) for one, used in system.usage().items()}
-            rate = done.amount / (done.seconds + late)
-            result = Result(done.amount, rate, done.seconds, late, busy, done.p99_ms, system.flush() - start, members)
-            self.results[contender, name].append(result)
-            print(f"    {name}: {_summary(result, job)}", flush=True)
+            for _ in range(repeats):
+                result = _measure(job, system, size)
+                self.results[contender, name].append(result)
+                print(f"    {name}: {_summary(result, job)}", flush=True)
 
     def _write_members(self) -> None:
         lines: list[str] = []
@@ -152,6 +150,19 @@ class Comparison:
             lines += [f"{name}, {contender}, the median of {len(results)}: {summary}", *usage.table(result.members), ""]
         RESULTS.mkdir(parents=True, exist_ok=True)
         (RESULTS / f"{self._prefix}-members.txt").write_text("\n".join(lines))
+
+
+def _measure(job: Job, system: System, size: Size) -> Result:
+    start, before = system.flush(), system.usage()
+    with kernel_events.counting(system.processes()) as events:
+        begun, idle_before = time.monotonic(), _idle_seconds()
+        done = job.run(system, size)
+        busy = 1 - (_idle_seconds() - idle_before) / (time.monotonic() - begun)
+        late = system.catch_up()
+        system.settle()
+    members = {one: used - before[one] + events.get(one, Usage()) for one, used in system.usage().items()}
+    rate = done.amount / (done.seconds + late)
+    return Result(done.amount, rate, done.seconds, late, busy, done.p99_ms, system.flush() - start, members)
 
 
 def _idle_seconds() -> float:

@@ -4,16 +4,19 @@
 """
 
 import functools
+import os
 import shutil
 import subprocess
 from collections.abc import Generator, Iterable, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 from bench.usage import Usage
 
 # A thread that leaves its core in the state S (1) or D (2) goes to sleep, and is woken again. Others are only preempted.
 _EVENTS = ("--event=raw_syscalls:sys_enter", "--event=sched:sched_switch", "--filter=prev_state & 3")
 _PERF = ("perf", "stat", "--field-separator=,", *_EVENTS)
+_TRIES = 5
 
 
 @functools.cache
@@ -37,15 +40,23 @@ def counting(processes: Mapping[str, Iterable[int]]) -> Generator[dict[str, Usag
 
 
 def _start(pids: Iterable[int]) -> subprocess.Popen[str]:
-    """`perf` counts while its command runs. `cat` repeats a line as soon as it runs, and ends with its input."""
-    command = [*_PERF, f"--pid={','.join(map(str, pids))}", "--", "cat"]
-    pipe = subprocess.PIPE
-    counter = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
-    assert counter.stdin
-    assert counter.stdout
-    print(file=counter.stdin, flush=True)
-    assert counter.stdout.readline(), f"perf did not start: {counter.communicate()[1]}"
-    return counter
+    """`perf` counts while its command runs. `cat` repeats a line as soon as it runs, and ends with its input.
+
+    `perf` refuses to start if one of the processes has ended, such as the backend of the last job, so each try leaves those out.
+    """
+    said, pipe = "", subprocess.PIPE
+    for _ in range(_TRIES):
+        pids = [pid for pid in pids if Path(f"/proc/{pid}").exists()]
+        command = [*_PERF, f"--pid={','.join(map(str, pids))}", "--", "cat"]
+        counter = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+        assert counter.stdin
+        assert counter.stdout
+        with suppress(BrokenPipeError):
+            os.write(counter.stdin.fileno(), b"\n")
+        if counter.stdout.readline():
+            return counter
+        _, said = counter.communicate()
+    raise AssertionError(f"perf did not start: {said}")
 
 
 def _finish(counter: subprocess.Popen[str]) -> Usage:

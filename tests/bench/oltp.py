@@ -1,18 +1,26 @@
 """Two well-known transactional workloads as jobs: sysbench's `oltp_read_write`, and go-tpc's TPC-C without think times."""
 
 import re
+import shutil
 from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
+from bench.databases import QUIET
 from bench.jobs import Done, Job, Size, client, output
 from bench.rig.nodes import TOOLS
+from bench.servers import ending
 from bench.systems import System
+from lakebase_testing.environment import environment
+from lakebase_testing.postgres import StockServer, base_backup
 
 _CLIENTS = 16
 # A session that loads has 10 MB of statements in memory.
 _LOADERS = 4
+_LITTLE_WAL = {"wal_level": "minimal", "max_wal_senders": "0", "full_page_writes": "off"}
 _SYSBENCH_TABLES = 4
 # With their indexes.
 _SYSBENCH_ROW_BYTES, _WAREHOUSE_MB = 250, 100
@@ -41,8 +49,8 @@ def _run_sysbench(system: System, size: Size) -> Done:
     return Done(*(_figure(rf"{name}: +([\d.]+)", said) for name in ("transactions", "total time", "99th percentile")))
 
 
-def _tpcc(system: System, size: Size, *options: str) -> list[str]:
-    server = conninfo_to_dict(system.dsn)
+def _tpcc(dsn: str, size: Size, *options: str) -> list[str]:
+    server = conninfo_to_dict(dsn)
     return [
         str(TOOLS / "go-tpc"), "tpcc", "--driver=postgres", f"--db={server['dbname']}", "--conn-params=sslmode=disable",
         *(f"--{key}={server[key]}" for key in ("host", "port", "user", "password")),
@@ -50,13 +58,34 @@ def _tpcc(system: System, size: Size, *options: str) -> list[str]:
     ]  # fmt: skip
 
 
+@cache
+def _tpcc_dump(size: Size, templates: Path) -> Path:
+    """Makes TPC-C's tables once, on a stock server: go-tpc's inserts take several times as long as a restore.
+
+    templates: a directory that is removed at the end of the run.
+    """
+    (directory := templates / "tpcc").mkdir()
+    server = StockServer.create(directory, base_backup(), settings=QUIET | _LITTLE_WAL)
+    with ending(server):
+        server.start()
+        dsn, dump = f"{server.dsn()} password=unused", directory / "dump"
+        load = _tpcc(dsn, size, "prepare", "--no-check", "--retry-count=0", f"--threads={_LOADERS}")
+        save = [environment().postgres_bin / "pg_dump", "--format=directory", "--compress=none", "--jobs=2"]
+        for command in (load, [*save, f"--file={dump}", dsn]):
+            with client(command) as process:
+                output(process)
+    shutil.rmtree(server.data)
+    return dump
+
+
 def _prepare_tpcc(system: System, size: Size) -> None:
-    _prepare(system, _tpcc(system, size, "prepare", "--no-check", "--retry-count=0", f"--threads={_LOADERS}"))
+    restore = [str(environment().postgres_bin / "pg_restore"), "--no-owner", "--exit-on-error", "--jobs=2"]
+    _prepare(system, [*restore, f"--dbname={system.dsn}", str(_tpcc_dump(size, base_backup().parent))])
 
 
 def _run_tpcc(system: System, size: Size) -> Done:
     """As in TPC-C, only new orders count."""
-    said = _run(system, size, _tpcc(system, size, "run", f"--time={size.seconds}s", f"--threads={_CLIENTS}"))
+    said = _run(system, size, _tpcc(system.dsn, size, "run", f"--time={size.seconds}s", f"--threads={_CLIENTS}"))
     names = ("Count", r"Takes\(s\)", r"99th\(ms\)")
     return Done(*(_figure(rf"\[Summary\] NEW_ORDER -.* {name}: ([\d.]+)", said) for name in names))
 

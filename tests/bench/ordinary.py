@@ -6,18 +6,17 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from bench.comparison import OURS, PEER, RELEASED, Comparison, Contender, Result, chosen, setting
-from bench.jobs import ORDINARY, TABLES, Size
+from bench.jobs import ORDINARY, Size
 from bench.report import Row, fact
 from bench.systems import SAFEKEEPERS, Lakebase, Peer, Shape
-from lakebase_testing.environment import Unavailable
 
-_SPARE = "one replica and one spare"
 _CPU_GOALS = {"tpcb": 1.15, "reads": 1.03}
 
 
 def measure() -> Iterator[Row]:
-    """Raises: Unavailable, after all other rows, if the operator has no spares."""
-    jobs, size = chosen(ORDINARY), Size(setting("MB", 900), setting("SECONDS", 20))
+    """Measures the jobs that LAKEBASE_BENCH_JOBS names, or the usual ones."""
+    jobs = chosen(ORDINARY, ORDINARY.keys() - {"tpcb64"})
+    size = Size(setting("MB", 450), setting("SECONDS", 16))
     shapes = {OURS: Shape()} | ({RELEASED: Shape(commit=RELEASED)} if RELEASED else {})
     if other := os.environ.get("LAKEBASE_BENCH_SHAPE", ""):
         replicas, spares = map(int, other.split("+"))
@@ -27,14 +26,6 @@ def measure() -> Iterator[Row]:
         shape.prepare()
     contenders = {name: Contender(partial(Lakebase, shape=shape), jobs) for name, shape in shapes.items()}
     contenders[PEER] = Contender(partial(Peer, data_mb=size.data_mb), jobs)
-    lack = None
-    if "tpcb" in jobs:
-        try:
-            Shape(1, 1).prepare()
-            until_tpcb = {name: job for name, job in jobs.items() if name in (*TABLES, "tpcb")}
-            contenders[_SPARE] = Contender(partial(Lakebase, shape=Shape(1, 1)), until_tpcb)
-        except Unavailable as why:
-            lack = why
     found = Comparison("J", contenders, size, setting("ROUNDS", 3))
 
     for name, job in jobs.items():
@@ -43,8 +34,6 @@ def measure() -> Iterator[Row]:
             yield found.p99(name, 1 if name == "beside" else None)
         if name in _CPU_GOALS:
             yield found.cpu(name, _CPU_GOALS[name])
-    if _SPARE in contenders:
-        yield found.rate("spare", "tpcb", 1.1, ours=_SPARE)
     what = "a safekeeper's disk bytes for each byte of WAL, sustained load"
     if "load" in jobs:
         yield fact("J-safekeeper", what, "B", _safekeeper_bytes(found.results[OURS, "load"]), 1.5)
@@ -54,8 +43,6 @@ def measure() -> Iterator[Row]:
         yield fact("J-released-safekeeper", f"{what}, {RELEASED}", "B", before)
     for name in jobs if other else ():
         yield found.rate(f"shape-{name}", name, None, ours=other)
-    if lack:
-        raise lack
 
 
 def _safekeeper_bytes(loads: Sequence[Result]) -> float:

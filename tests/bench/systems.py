@@ -23,10 +23,9 @@ from bench.rig import cloud
 from bench.rig.nodes import Rig
 from bench.usage import Usage, of_processes
 from lakebase_operator import naming
-from lakebase_operator.api.compute import Compute
 from lakebase_testing import procfs
 from lakebase_testing.certificates import Authority
-from lakebase_testing.environment import Unavailable, as_ordinary_user, give_to_postgres, scratch
+from lakebase_testing.environment import as_ordinary_user, give_to_postgres, scratch
 from lakebase_testing.local import NAME, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import (
     Connection,
@@ -178,12 +177,7 @@ class Shape:
     shards: int = 1
 
     def prepare(self) -> Path | None:
-        """Builds the release if it is missing, which takes minutes; returns its directory.
-
-        Raises: Unavailable.
-        """
-        if self.spares and "spares" not in Compute.model_fields:
-            raise Unavailable("this operator has no spec.compute.spares")
+        """Builds the release if it is missing, which takes minutes; returns its directory."""
         if not self.commit:
             return None
         return Path(subprocess.check_output([TOP / "scripts" / "released", self.commit, "release"], text=True).strip())

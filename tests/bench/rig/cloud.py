@@ -1,12 +1,12 @@
 """The figures that the rig imitates: those of AWS (sources in docs/reference/benchmarks.md), all slowed by one factor.
 
-With a factor of four, two cores are as fast beside these disks and distances as eight cores are beside real ones.
+With a factor of eight, two cores are as fast beside these disks and distances as sixteen cores are beside real ones.
 """
 
 import os
 from dataclasses import dataclass
 
-USUAL = 4
+USUAL = 8
 SLOWDOWN = int(os.environ.get("LAKEBASE_BENCH_SLOWDOWN") or USUAL)
 
 # A gp3 volume without extras. Reads and writes share both limits, and a larger request counts as several.

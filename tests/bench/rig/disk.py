@@ -52,14 +52,14 @@ class Disk:
 
     def __init__(self, stack: ExitStack, directory: Path, factor: int = 1) -> None:
         """Makes it in a new directory; `stack` unmounts it. factor: how many times the usual IOPS and bytes a second it has."""
-        self._bytes_per_second, in_flight = cloud.DISK_BYTES_PER_SECOND * factor, _IN_FLIGHT * factor
+        self._bytes_per_second, self._in_flight = cloud.DISK_BYTES_PER_SECOND * factor, _IN_FLIGHT * factor
         self.path, image, fuse = directory / "mounted", directory / "image", directory / "fuse"
         self.path.mkdir(parents=True)
         fuse.mkdir()
         with image.open("wb") as file:
             file.truncate(_SIZE_BYTES)
         run("mkfs.ext4", "-q", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard", image)
-        arguments = [str(directory), _BUCKET.format(self._bytes_per_second), str(2 * in_flight)]
+        arguments = [str(directory), _BUCKET.format(self._bytes_per_second), str(2 * self._in_flight)]
         self.server = Process("disk", ["unshare", "--net", "sh", "-euc", _SERVE, "sh", *arguments], directory / "log")
         self.server.start()
 
@@ -71,15 +71,8 @@ class Disk:
         stack.callback(self.server.wait_end)
         stack.callback(run, "umount", "--lazy", fuse)
         # FUSE passes on only so many asynchronous requests at a time. Its control files are named by the mount's device number.
-        limit = f"{os.minor(fuse.stat().st_dev)}/max_background"
-        run(
-            "unshare",
-            "--mount",
-            "sh",
-            "-euc",
-            f'mount -t fusectl none "$0"; echo {in_flight} > "$0/{limit}"',
-            self.path,
-        )
+        self._in_flight_file = f"{os.minor(fuse.stat().st_dev)}/max_background"
+        self._limit_requests(self._in_flight)
         device = _new_loop_device(stack)
         run("losetup", "--direct-io=on", "--sector-size=512", device, fuse / "nbd")
         stack.callback(run, "losetup", "--detach", device)
@@ -91,7 +84,8 @@ class Disk:
         stack.callback(run, "umount", "--lazy", self.path)
 
     def lift_limit(self, *, is_lifted: bool) -> None:
-        """Lifts the limit of bytes, or puts it back."""
+        """Lifts the limit of bytes and doubles that of requests, or puts both back."""
+        self._limit_requests(self._in_flight * (2 if is_lifted else 1))
         bucket = _BUCKET.format(self._bytes_per_second * (_LIFTED_FACTOR if is_lifted else 1))
         run("nsenter", f"--net=/proc/{self.server.pid}/ns/net", "tc", "qdisc", "change", *bucket.split())
 
@@ -99,6 +93,10 @@ class Disk:
         """Returns the counters of the device (Documentation/block/stat.rst)."""
         fields = (self._settings / "stat").read_text().split()
         return int(fields[2]) * _SECTOR_BYTES, int(fields[6]) * _SECTOR_BYTES
+
+    def _limit_requests(self, in_flight: int) -> None:
+        script = f'mount -t fusectl none "$0"; echo {in_flight} > "$0/{self._in_flight_file}"'
+        run("unshare", "--mount", "sh", "-euc", script, self.path)
 
 
 def run(*command: str | Path) -> str:

@@ -35,7 +35,10 @@ _PROGRAMS = ("nbdkit", "nbdfuse", "fio", "ping", "sysbench", TOOLS / "toxiproxy"
 _MEMORY = Path("/sys/fs/cgroup/memory")
 # With this many times the memory, a page server compacts prepared data without reading it from its volume.
 _LIFTED_MEMORY = 5
+_LIFTED_BANDWIDTH = 20
 _S3 = "s3"
+_S3_KB_PER_SECOND = cloud.S3_CONNECTION_BYTES_PER_SECOND // 1000
+_TOXICS, _WAYS = f"/proxies/{_S3}/toxics", ("upstream", "downstream")
 # In the namespace of S3, where nothing else listens.
 _PROXY_PORT, _SERVER_PORT, _CONTROL_PORT = 9000, 9001, 9002
 # From linux/if_tun.h: IFF_TUN | IFF_NO_PI | IFF_VNET_HDR, and TUN_F_CSUM | TUN_F_TSO4.
@@ -90,8 +93,11 @@ class Rig:
         return disk.path
 
     def lift_limits(self, *, are_lifted: bool) -> None:
-        """Lifts the limits of all volumes' bytes and of all members' memory, or puts them back."""
+        """Raises the limits of all volumes, of S3's bandwidth and of all members' memory, or puts them back."""
         os.sync()
+        for way in _WAYS if self.s3_environment else ():
+            rate = _S3_KB_PER_SECOND * (_LIFTED_BANDWIDTH if are_lifted else 1)
+            assert self._tell_proxy(f"{_TOXICS}/bandwidth_{way}", attributes={"rate": rate})
         for group in self._groups.values():
             (group / "memory.limit_in_bytes").write_text(f"{cloud.MEMORY_MIB * (_LIFTED_MEMORY if are_lifted else 1)}M")
         for disks in self._disks.values():
@@ -168,22 +174,24 @@ class Rig:
         proxy.start()
         self._stack.callback(proxy.kill)
         self._helpers += [proxy.pid, int((directory / "pid").read_text())]
-
-        def create(path: str, **content: object) -> bool:
-            with suppress(ConnectionRefusedError), closing(http.client.HTTPConnection(address, _CONTROL_PORT)) as api:
-                api.request("POST", path, json.dumps(content))
-                answer = api.getresponse()
-                assert answer.status in (200, 201), answer.read()
-                return True
-            return False
-
         ends = {"listen": f"{address}:{_PROXY_PORT}", "upstream": f"127.0.0.1:{_SERVER_PORT}"}
-        wait_for("toxiproxy", lambda: create("/proxies", name=_S3, **ends))
-        toxics, rate = f"/proxies/{_S3}/toxics", {"rate": cloud.S3_CONNECTION_BYTES_PER_SECOND // 1000}
-        assert create(toxics, type="latency", stream="downstream", attributes={"latency": cloud.S3_LATENCY_MS})
-        assert all(create(toxics, type="bandwidth", stream=way, attributes=rate) for way in ("upstream", "downstream"))
+        wait_for("toxiproxy", lambda: self._tell_proxy("/proxies", name=_S3, **ends))
+        delay = {"latency": cloud.S3_LATENCY_MS}
+        assert self._tell_proxy(_TOXICS, type="latency", stream="downstream", attributes=delay)
+        for way in _WAYS:
+            assert self._tell_proxy(_TOXICS, type="bandwidth", stream=way, attributes={"rate": _S3_KB_PER_SECOND})
         variables = dict(line.removeprefix("export ").split("=", 1) for line in said.splitlines())
         return variables | {"AWS_ENDPOINT_URL": f"http://{ends['listen']}"}
+
+    def _tell_proxy(self, path: str, **content: object) -> bool:
+        """Creates or changes something in toxiproxy; returns False if that does not listen yet."""
+        api = http.client.HTTPConnection(self.address(_S3), _CONTROL_PORT)
+        with suppress(ConnectionRefusedError), closing(api):
+            api.request("POST", path, json.dumps(content))
+            answer = api.getresponse()
+            assert answer.status in (200, 201), answer.read()
+            return True
+        return False
 
     def _link_s3(self, member: str) -> None:
         other_end = f"to{self.address(member).rpartition('.')[2]}"
