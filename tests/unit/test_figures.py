@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from bench.report import Row, compare, fact
+from bench.rig import cloud
 
 TOP = Path(__file__).parents[2]
 PAGE = "docs/reference/benchmarks.md"
@@ -56,22 +57,25 @@ def results(directory: Path, *rows: Row, at: float = datetime(2099, 1, 2, 12).ti
 
 
 def test_every_goal_against_the_peer_is_shown() -> None:
-    """No loss may be left out. The two exceptions are a count of bytes and a win of an earlier engine."""
+    """No loss may be left out. The exception is a count of bytes."""
     goals = {name for name, row in stored().items() if name.startswith(("J-", "rig-")) and row["goal"]}
 
     for page in (PAGE, GOALS):
         shown = (TOP / page).read_text()
 
-        assert {name for name in goals if f"| {name} |" not in shown} == {"J-safekeeper", "rig-half-beside-p99"}
+        assert {name for name in goals if f"| {name} |" not in shown} == {"J-safekeeper"}
 
 
 def test_the_page_names_the_slowdown_of_the_rig() -> None:
-    """The page says in words that only the rows with three times the memory are slowed by four, the default."""
-    shown = re.findall(r"^\| (rig-\S+) \|", (TOP / PAGE).read_text(), re.MULTILINE)
+    """A row names its slowdown if that is not the usual one."""
+    assert cloud.USUAL == 8
+    assert "eight times slower" in (TOP / PAGE).read_text()
+    assert [name for name, row in stored().items() if "slowed by" in str(row["what"])] == []
 
-    others = {name.split("-")[1] for name in shown if not str(stored()[name]["what"]).endswith("slowed by 8")}
 
-    assert others == {"triple", "shards"}
+def test_the_page_has_no_single_rounds_and_no_goals() -> None:
+    """One round can be off by half, and goals are for maintainers."""
+    assert re.findall("one round|goal", (TOP / PAGE).read_text()) == []
 
 
 def test_the_guide_has_the_wait_for_the_fixture() -> None:
