@@ -94,7 +94,7 @@ def assert_nothing_is_lost(cluster: LocalCluster, writer: Writer, recovery: Stoc
 @pytest.mark.parametrize("suite", ["isolation", "regress"])
 def test_the_suite_passes_with_a_small_cache(suite: Suite) -> None:
     """The clock of eviction chooses the blocks, and layers are in S3."""
-    with LocalCluster(segment_mib=64, page_service=SMALL_CACHE, in_place_tablespaces=suite == "regress") as cluster:
+    with LocalCluster(segment_mib=64, page_service=SMALL_CACHE, in_place_tablespaces=True) as cluster:
         writer = cluster.start_writer(FEW_BUFFERS)
         recovery = StockRecovery(cluster)
         assert_suite_passes(cluster, writer, suite)
