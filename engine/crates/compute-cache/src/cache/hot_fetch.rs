@@ -23,7 +23,7 @@ const PIECE_BLOCKS: usize = 256;
 /// page server queue behind. The next piece then has half as many runs, and after a quicker one twice as many.
 const PIECE_LIMIT: Duration = Duration::from_millis(20);
 const RUNS_MIN: usize = 4;
-/// The fetch ends after this time. By then PostgreSQL has itself read the blocks that are still hot.
+/// The fetch ends after this time, without its pauses. By then PostgreSQL has itself read the blocks that are still hot.
 const FETCH_LIMIT: Duration = Duration::from_secs(120);
 /// One part in this many of a list, its hottest, is fetched before the rest.
 const HOTTEST_PART: usize = 32;
@@ -41,13 +41,14 @@ const CAUGHT_UP_BYTES: u64 = 1 << 20;
 /// How long a replica waits until it has caught up. After that it fetches anyway: a replica that lags has clients, too.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 
-/// The pause after each piece of a replica on which no process has waited for a block meanwhile: 1 GiB then takes a minute. Replicas
-/// start after each failover and each wake, and would take most of the page servers' time from the new primary.
-const IDLE_REPLICA_PAUSE: Duration = Duration::from_millis(100);
+/// A replica on which no process has waited for a block since the last piece pauses this long for each block of that piece: 1 GiB
+/// then takes a minute. Replicas start after each failover and each wake, and would take most of the page servers' time from the
+/// new primary.
+const IDLE_PAUSE_PER_BLOCK: Duration = Duration::from_micros(400);
 
 /// The compute that fetches.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fetcher {
+pub(super) enum Fetcher {
     Primary,
     Replica,
 }
@@ -72,10 +73,10 @@ pub async fn fetch_hot_blocks_on_replica(cache: Rc<Cache>, listed: Vec<BlockName
 }
 
 /// Fetches the `listed` blocks, which begin with the hottest, into at most three quarters of the cache. Ends at the first failed
-/// fill.
-async fn fetch(cache: &Cache, listed: Vec<BlockName>, fetcher: Fetcher) {
+/// fill. Returns how long it has paused as an idle replica.
+pub(super) async fn fetch(cache: &Cache, listed: Vec<BlockName>, fetcher: Fetcher) -> Duration {
     if cache.setup.limits.evict == Evict::Always {
-        return;
+        return Duration::ZERO;
     }
     let blocks = order_of_fetching(listed, (eviction::capacity_blocks(cache) / 4 * 3) as usize);
     let (began, map) = (driver::now(), cache.setup.blocks.map());
@@ -83,7 +84,8 @@ async fn fetch(cache: &Cache, listed: Vec<BlockName>, fetcher: Fetcher) {
     let is_promoted = || fetcher == Fetcher::Replica && cache.setup.area.is_writer();
     let files = files_of(cache, &blocks);
     let (mut rest, mut runs_max, mut fetched) = (&blocks[..], RUNS_MIN, 0);
-    while !rest.is_empty() && driver::now().since(began) < FETCH_LIMIT {
+    let (mut pause, mut paused) = (Duration::ZERO, Duration::ZERO);
+    while !rest.is_empty() && driver::now().since(began) < FETCH_LIMIT + paused {
         let piece;
         (piece, rest) = rest.split_at(piece_length(rest, runs_max));
         // Set for each piece: after a promotion, the replica's fetch may end and clear it while the primary's runs.
@@ -96,9 +98,11 @@ async fn fetch(cache: &Cache, listed: Vec<BlockName>, fetcher: Fetcher) {
             continue;
         }
         let is_idle = std::mem::replace(&mut waits, map.counters().waits) == waits;
-        if fetcher == Fetcher::Replica && is_idle && fetched > 0 {
-            cache.sleep_or_end(IDLE_REPLICA_PAUSE).await;
+        if fetcher == Fetcher::Replica && is_idle {
+            cache.sleep_or_end(pause).await;
+            paused += pause;
         }
+        pause = IDLE_PAUSE_PER_BLOCK * absent.len() as u32;
         let has_room = || (!eviction::is_over_limit(cache) || cache.ended.get()).then_some(());
         driver::timeout(ROOM_LIMIT, cache.evicted.until(has_room)).await;
         let is_quiet = || cache.queues.borrow().are_empty().then_some(());
@@ -113,9 +117,10 @@ async fn fetch(cache: &Cache, listed: Vec<BlockName>, fetcher: Fetcher) {
         runs_max = if is_slow { runs_max / 2 } else { runs_max * 2 }.clamp(RUNS_MIN, PIECE_BLOCKS);
     }
     cache.fetches_hot_blocks.set(false);
-    let total_ms = driver::now().since(began).as_millis();
+    let (total_ms, paused_ms) = (driver::now().since(began).as_millis(), paused.as_millis());
     let whose = if fetcher == Fetcher::Primary { "the last primary's" } else { "the primary's" };
-    tracing::info!(wanted = blocks.len(), fetched, total_ms, "{whose} hot blocks are fetched");
+    tracing::info!(wanted = blocks.len(), fetched, total_ms, paused_ms, "{whose} hot blocks are fetched");
+    paused
 }
 
 /// How many of the first `blocks` make a piece of at most `runs_max` runs. Runs of catalogs do not count: every session waits for them.

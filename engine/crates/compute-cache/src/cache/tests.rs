@@ -1,5 +1,7 @@
 //! Tests the cache between a block map, used as PostgreSQL uses it, and a page server that speaks the protocol over TCP.
 
+mod hot_blocks;
+
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -21,10 +23,7 @@ use driver::{Connection, Listener};
 use layers::{HashRange, ShardGeneration, ShardId, Striping, stripe_hash};
 use pageclient::{ClientConfig, PageClient};
 use pgtypes::{LogId, Lsn, SystemId, Term};
-use vfs_abi::{
-    blocks::{FileKey, FileRef, Hold, Kind, Layout, Purpose, WriteClaim, WriteOutcome},
-    buffer_sample::BlockName,
-};
+use vfs_abi::blocks::{FileKey, FileRef, Hold, Kind, Layout, Purpose, WriteClaim, WriteOutcome};
 use wire::page::{
     AdvisoryTaken, GetPages, LeaseGranted, NEWEST, PageErrorCode, PageFailed, PageFrameReader, PageMessage,
     PageWelcome, Pages, ReaderRole, Scratch, ScratchAction, decode, encode_to_vec,
@@ -354,54 +353,6 @@ fn read_of_a_missing_block_fails_only_if_its_file_keeps_it() {
         map.truncate(fixture.file, 4000, &Futex);
         assert_eq!(None, fixture.read(7).await);
         assert_eq!(1, map.counters().failures);
-    });
-}
-
-fn hot(block: u32) -> BlockName {
-    BlockName { database: KEY.database, relation: KEY.relation, fork: 0, block }
-}
-
-/// The list begins with blocks of a dropped relation, of a segment that does not exist, and behind the end of the file.
-#[test]
-fn hot_blocks_fill_at_most_three_quarters_of_the_cache() {
-    on_core(async {
-        let (_server, address) = Server::start(|_| Say::Pages);
-        let fixture = Fixture::new(&address, 4096, 16 << 20, Duration::from_secs(60));
-        let stale = [BlockName { relation: 20_000, ..hot(0) }, hot(u32::MAX), hot(4096)];
-        fetch_hot_blocks(fixture.cache.clone(), stale.into_iter().chain((0..4096).rev().map(hot)).collect()).await;
-        let first = 4096 - (1536 - 3);
-        assert!(fixture.kinds(first..4096).iter().all(|kind| *kind == Kind::Present));
-        assert_eq!(1536 - 3, fixture.cache.setup.blocks.map().counters().fills);
-        assert_eq!(first as u8, fixture.first_byte(first));
-    });
-}
-
-/// Each pause takes 100 ms at least, so the bound holds on a machine of any speed.
-#[test]
-fn replica_that_nobody_waits_for_pauses_between_pieces_of_hot_blocks() {
-    on_core(async {
-        let (_server, address) = Server::start(|_| Say::Pages);
-        let shards = [(HashRange::ALL, address.as_str())];
-        let fixture = Fixture::with_role(vfs_abi::ROLE_REPLICA, &shards, 4096, 0, Duration::from_secs(60));
-        let began = driver::now();
-        fetch_hot_blocks_on_replica(fixture.cache.clone(), (0..5 * 256).map(hot).collect(), Lsn(BASE)).await;
-        assert!(fixture.kinds(0..5 * 256).iter().all(|kind| *kind == Kind::Present));
-        assert!(driver::now().since(began) >= Duration::from_millis(400));
-    });
-}
-
-/// Page servers answer no prefetch here. Only one piece is on its way, and no second one follows its failure.
-#[test]
-fn reads_do_not_wait_behind_hot_blocks() {
-    on_core(async {
-        let (server, address) = Server::start(|get| if get.first_block == 4000 { Say::Pages } else { Say::Nothing });
-        let fixture = Fixture::new(&address, 4096, 0, Duration::from_secs(2));
-        driver::spawn(fetch_hot_blocks(fixture.cache.clone(), (0..3000).map(hot).collect()));
-        wait_for("the first piece", || !server.asked.borrow().is_empty()).await;
-        fixture.request(4000, 4001);
-        wait_for("the read", || fixture.kinds([4000]) == [Kind::Present]).await;
-        wait_for("the end of the fetch", || !fixture.cache.fetches_hot_blocks.get()).await;
-        assert_eq!(256, fixture.cache.setup.blocks.map().counters().prefetches);
     });
 }
 
