@@ -44,10 +44,15 @@ def write_burst(connection: Connection) -> None:
     connection.execute("select pg_logical_emit_message(true, 'end', '')")
 
 
-def is_hole(cluster: LocalCluster, compute: Writer, start: int) -> bool:
-    """Whether the second page of the segment that begins here is missing in its newest file."""
+def file_of(cluster: LocalCluster, compute: Writer, start: int) -> Path:
+    """The newest file of the segment that begins here."""
     (file,) = (it for it in segment_files(compute.pgdata / "pg_wal", cluster.segment_bytes) if it.start == start)
-    with file.path.open("rb") as opened:
+    return file.path
+
+
+def is_hole(cluster: LocalCluster, compute: Writer, start: int) -> bool:
+    """Whether the second page of the segment that begins here is missing."""
+    with file_of(cluster, compute, start).open("rb") as opened:
         return not any(os.pread(opened.fileno(), _PAGE_BYTES, _PAGE_BYTES))
 
 
@@ -157,7 +162,10 @@ def test_a_load_leaves_neither_its_wal_nor_its_pages_to_the_kernel(shared: Share
 
             connection.execute("insert into loaded select repeat('x', 1900) from generate_series(1, 4 * 6000)")
 
-            dropped_segment(cluster, primary)
+            file = file_of(cluster, primary, dropped_segment(cluster, primary))
+            wait_for(
+                "disk space for the segment's next use", lambda: file.stat().st_blocks * 512 >= cluster.segment_bytes
+            )
             wait_for("less than the pages and one segment", lambda: bytes_for_the_disk(primary) - before < 68 * _MIB)
             wait_for("written pages", lambda: primary.figure("written_behind_bytes_total") >= 36 * _MIB)
 

@@ -28,7 +28,7 @@ use vfs_abi::{
     dropped_wal::STEP_BYTES,
 };
 
-use crate::{cache::files::punch, view::CacheView, write_behind};
+use crate::{cache::files::punch, sparse, view::CacheView, write_behind};
 
 /// WAL is dropped when it has grown by the first number within the second. Slower WAL costs the disk little, and stays readable for
 /// programs outside PostgreSQL.
@@ -211,11 +211,15 @@ impl Dropper {
             if in_pieces {
                 // Otherwise the punch would wait for pages that are being written, and PostgreSQL's writes for the punch.
                 write_behind::sync_range(file, &offsets, libc::SYNC_FILE_RANGE_WAIT_BEFORE)?;
-                punch(file, (offsets.start / BLOCK_BYTES) as u32, ((offsets.end - offsets.start) / BLOCK_BYTES) as u32)
+                let [first, end] = [offsets.start, offsets.end].map(|offset| (offset / BLOCK_BYTES) as u32);
+                punch(file, first, end - first)?;
             } else {
                 file.set_len(begin_lsn.saturating_sub(start_lsn).max(WAL_PAGE_BYTES))?;
-                file.set_len(segment_bytes)
+                file.set_len(segment_bytes)?;
             }
+            // PostgreSQL will recycle the segment, and ends if the disk has no room for its WAL by then.
+            sparse::reserve(file, segment_bytes);
+            Ok(())
         })?;
         self.setup.view.dropped_wal_bytes.fetch_add(wal.end.saturating_sub(wal.start), Relaxed);
         Ok(())
@@ -233,6 +237,8 @@ impl Dropper {
             }
             let was_writing = self.control()?.is_some_and(|control| control.state == DatabaseState::InProduction);
             let Some(bytes) = self.read(&piece)? else {
+                let below = Lsn(piece.end);
+                tracing::warn!(%below, "a reader or a slot needs WAL that the safekeepers have already removed");
                 dropped.note_lost(piece.end);
                 break;
             };
