@@ -1,5 +1,6 @@
 """`python -m bench [J W ...]`: measures the rows named, or all but those of `LONG`; prints a table, writes build/bench/."""
 
+import json
 import os
 import subprocess
 import sys
@@ -132,6 +133,7 @@ LONG: Sequence[str] = (
     )
 )
 _ON_DISK = "/var/tmp"
+_PUBLISHED = Path(__file__).resolve().parents[2] / "docs" / "benchmarks.json"
 # A stolen core stalls every process that waits for it: with a sixth of the time stolen, TPC-B ran at a third of its rate.
 _STOLEN_SHARE_MAX = 0.03
 
@@ -163,6 +165,13 @@ def _part_of(row: str) -> str | None:
     return max(named)[1] if named else None
 
 
+def _as_listed(name: str, known: Sequence[str]) -> str:
+    """Replaces a row of the manual, such as `J-tpcb`, by the prefix under which `PARTS` has it. Other names stay."""
+    prefixes = [prefix for prefix in known if _is_of(name, prefix)]
+    is_published = any(row["id"] == name for row in json.loads(_PUBLISHED.read_text()))
+    return max(prefixes, key=len) if prefixes and is_published else name
+
+
 def main(wanted: Sequence[str]) -> int:
     """Measures the wanted rows; returns the exit status. A missed goal is a figure, not an error; a row that could not be
     measured is an error.
@@ -170,6 +179,7 @@ def main(wanted: Sequence[str]) -> int:
     When a part fails, only the rows that it has not returned yet are missing. Ctrl-C keeps the rows that are complete.
     """
     known = [row for rows, _ in PARTS.values() for row in rows]
+    wanted = [_as_listed(name, known) for name in wanted]
     unknown = [name for name in wanted if not any(_is_of(row, name) for row in known)]
     if unknown:
         print(f"no such row: {', '.join(unknown)}; there are {', '.join(known)}", file=sys.stderr)

@@ -22,6 +22,12 @@ from lakebase_testing.environment import Unavailable
 OURS, PEER = "lakebase", "peer"
 # A commit whose programs run as a third contender, which has this name.
 RELEASED = os.environ.get("LAKEBASE_BENCH_RELEASED", "")
+_LEGEND = """\
+"In 6.9 + 0.2 s" is the time of the clients, and then of catching up. The amount is the job's megabytes or transactions.
+demo-0 to demo-2 are the agents of the computes, and their PostgreSQL has its own line. sk is a safekeeper, ps a page server.
+An agent's written MB are negative if it has dropped WAL that PostgreSQL wrote, before that reached the disk.
+A wake-up is counted whenever a thread has slept. Only the rig has zones and S3.
+"""
 
 
 @dataclass(frozen=True)
@@ -53,11 +59,6 @@ class Result:
         return 1000 * sum(used.cpu_seconds for name, used in self.members.items() if name != RIG) / self.amount
 
 
-def setting(name: str, default: int) -> int:
-    """Returns the number in the environment variable LAKEBASE_BENCH_`name`."""
-    return int(os.environ.get(f"LAKEBASE_BENCH_{name}") or default)
-
-
 def chosen(jobs: Mapping[str, Job], usual: Iterable[str] = ()) -> dict[str, Job]:
     """Returns the jobs that LAKEBASE_BENCH_JOBS names; without the variable, the `usual` ones, or else all.
 
@@ -82,6 +83,7 @@ class Comparison:
         loads_once: each system runs all rounds of a job one after the other, on the same data, instead of starting anew.
         """
         self._prefix, self._contenders = prefix, contenders
+        self._members_file = RESULTS / f"{prefix}-members.txt"
         self.results: defaultdict[tuple[str, str], list[Result]] = defaultdict(list)
         """By contender and job, one for each round."""
         starts, repeats = (1, rounds) if loads_once else (rounds, 1)
@@ -92,6 +94,7 @@ class Comparison:
                 with ExitStack() as stack:
                     self._run(name, contenders[name].start(stack), size, repeats)
                 self._write_members()
+        print(f"  what each process has used is in {self._members_file}", flush=True)
 
     def rate(self, row: str, job: str, goal: float | None, ours: str = OURS, reference: str = PEER) -> Row:
         """Returns the row that compares the speed of two contenders."""
@@ -142,14 +145,14 @@ class Comparison:
                 print(f"    {name}: {_summary(result, job)}", flush=True)
 
     def _write_members(self) -> None:
-        lines: list[str] = []
+        lines = [_LEGEND]
         for (contender, name), results in sorted(self.results.items(), key=lambda item: item[0][::-1]):
             median = statistics.median_low(result.rate for result in results)
             result = next(result for result in results if result.rate == median)
             summary = _summary(result, self._contenders[contender].jobs[name])
             lines += [f"{name}, {contender}, the median of {len(results)}: {summary}", *usage.table(result.members), ""]
         RESULTS.mkdir(parents=True, exist_ok=True)
-        (RESULTS / f"{self._prefix}-members.txt").write_text("\n".join(lines))
+        self._members_file.write_text("\n".join(lines))
 
 
 def _measure(job: Job, system: System, size: Size) -> Result:

@@ -4,13 +4,14 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from bench.comparison import OURS, PEER, RELEASED, Comparison, Contender, chosen, setting
+from bench.comparison import OURS, PEER, RELEASED, Comparison, Contender, chosen
 from bench.jobs import ORDINARY, Job, Size
 from bench.oltp import OLTP
 from bench.report import Row
 from bench.rig import cloud, nodes
 from bench.rig.cloud import Hardware
 from bench.systems import Lakebase, Peer, Shape
+from bench.variables import setting
 
 _P99_GOALS = {"beside": 1, "tpcb": 0.7, "tpcb64": 0.7}
 

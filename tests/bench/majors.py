@@ -4,10 +4,11 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
 
-from bench.comparison import OURS, PEER, Comparison, Contender, chosen, setting
+from bench.comparison import OURS, PEER, Comparison, Contender, chosen
 from bench.jobs import ORDINARY, Size
 from bench.report import Row, compare
 from bench.systems import Lakebase, Peer, Shape, System
+from bench.variables import setting
 from lakebase_testing.majors import other_postgres, programs
 
 

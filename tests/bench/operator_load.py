@@ -13,6 +13,7 @@ from typing import Self, cast
 
 from bench.report import Row, fact
 from bench.usage import cpu_seconds, resident_kib
+from bench.variables import setting
 from lakebase_operator.resources.kubernetes.meta import KINDS, LAKEBASE
 from lakebase_testing.kubernetes import Document, kubectl, wait_for
 from lakebase_testing.metrics import buckets, quantile, samples, total, writes
@@ -26,7 +27,7 @@ from simulated_nodes.simulation import Simulation
 # The goals are for 1,000 lakebases. Fewer of them show the cost of one, and leave two cores time for other rows.
 _GOAL_LAKEBASES = 1000
 _USUAL_LAKEBASES = _GOAL_LAKEBASES if os.environ.get("LAKEBASE_BENCH_LARGE") else 100
-LAKEBASES = int(os.environ.get("LAKEBASE_BENCH_LAKEBASES", _USUAL_LAKEBASES))
+LAKEBASES = setting("LAKEBASES", _USUAL_LAKEBASES)
 _READY_SECONDS = 6 * LAKEBASES
 # How many lakebases are declared at once. If 300 begin together on two cores, calls time out and their first primaries are
 # replaced again and again. An operator that adds batches to more than 200 lakebases loses its lease.

@@ -5,10 +5,11 @@ import statistics
 from collections.abc import Iterator, Sequence
 from functools import partial
 
-from bench.comparison import OURS, PEER, RELEASED, Comparison, Contender, Result, chosen, setting
+from bench.comparison import OURS, PEER, RELEASED, Comparison, Contender, Result, chosen
 from bench.jobs import ORDINARY, Size
 from bench.report import Row, fact
 from bench.systems import SAFEKEEPERS, Lakebase, Peer, Shape
+from bench.variables import setting
 
 _CPU_GOALS = {"tpcb": 1.15, "reads": 1.03}
 

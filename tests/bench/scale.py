@@ -17,6 +17,7 @@ from bench.report import Row, compare, fact
 from bench.servers import pgbench
 from bench.settling import wait_idle_page_server
 from bench.usage import resident_kib
+from bench.variables import setting
 from lakebase_operator import naming
 from lakebase_testing import metrics
 from lakebase_testing.environment import Unavailable
@@ -63,7 +64,7 @@ class Figures:
 
 def measure() -> list[Row]:
     """Measures the smaller size, then the larger one. Raises: Unavailable."""
-    gb = larger_size(os.environ.get("LAKEBASE_BENCH_GB", str(GB)), shutil.disk_usage(tempfile.gettempdir()).free)
+    gb = larger_size(setting("GB", GB), shutil.disk_usage(tempfile.gettempdir()).free)
     small, large = _figures(gb / TIMES), _figures(gb)
     rows = (
         ("load", "load, for each GB", "s", [large.load_per_gb], [small.load_per_gb], 1.15),
@@ -95,11 +96,9 @@ def measure() -> list[Row]:
     ]  # fmt: skip
 
 
-def larger_size(wanted: str, free_bytes: int) -> int:
-    """Returns the wanted size in GB. Raises: Unavailable if it is no number, or the disk is too small."""
-    if not wanted.strip().isdecimal() or int(wanted) < 1:
-        raise Unavailable(f"LAKEBASE_BENCH_GB is {wanted!r}: write a whole number, such as 10")
-    gb, free_gb = int(wanted), free_bytes // 10**9
+def larger_size(gb: int, free_bytes: int) -> int:
+    """Returns the wanted size in GB. Raises: Unavailable if the disk is too small."""
+    free_gb = free_bytes // 10**9
     needed_gb, fitting = ROOM_PER_GB * gb + ROOM_BESIDES_GB, (free_gb - ROOM_BESIDES_GB) // ROOM_PER_GB
     if gb > fitting:
         advice = "point TMPDIR at a larger disk" + (f", or set LAKEBASE_BENCH_GB={fitting}" if fitting > 0 else "")

@@ -22,6 +22,7 @@ from bench.peaks import peaks
 from bench.report import Row, compare, fact
 from bench.slow_relay import slow_relay
 from bench.terabyte_steps import BACKUPS, OWN, STEP_SECONDS, STEPS, Sample, Steps
+from bench.variables import setting
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.size import written_out
 from lakebase_operator.platform.local.state_files import read_manifest
@@ -77,7 +78,7 @@ def measure() -> Iterator[Row]:
     names = os.environ.get("LAKEBASE_BENCH_STEPS", "").split() or list(STEPS)
     if unknown := set(names) - set(STEPS):
         raise Unavailable(f"LAKEBASE_BENCH_STEPS has {', '.join(sorted(unknown))}: there are {', '.join(STEPS)}")
-    large_gb = int(os.environ.get("LAKEBASE_BENCH_GB") or LARGE_GB)
+    large_gb = setting("GB", LARGE_GB)
     failures: list[str] = []
     small: dict[str, list[Sample]] = {}
     with _stores() as directory:

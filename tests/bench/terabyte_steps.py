@@ -14,6 +14,7 @@ import psycopg
 from bench.distant_bucket import BUCKET
 from bench.servers import pgbench
 from bench.slow_relay import Relay
+from bench.variables import setting
 from lakebase_testing.generated import TABLES, check_rows, expected
 from lakebase_testing.large_lakebase import LargeLakebase
 from lakebase_testing.local import LocalLakebase, superuser_dsn, time_of_first_write
@@ -21,8 +22,8 @@ from lakebase_testing.postgres import value
 from lakebase_testing.regions import streaming_to
 from lakebase_testing.waiting import hold, wait_for
 
-ROUNDS = int(os.environ.get("LAKEBASE_BENCH_ROUNDS") or 3)
-STEP_SECONDS = int(os.environ.get("LAKEBASE_BENCH_STEP_SECONDS") or 900)
+ROUNDS = setting("ROUNDS", 3)
+STEP_SECONDS = setting("STEP_SECONDS", 900)
 OWN, BACKUPS = "own", "backups"
 """Directories of the bucket."""
 _BLOCKS_OF_16_MIB = 2048

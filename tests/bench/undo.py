@@ -15,18 +15,19 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.report import Row, compare, fact
+from bench.variables import setting
 from lakebase_operator.platform.local import procfs
 from lakebase_testing.clients import Inserters, create_table, longest_gap
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number, value
 from lakebase_testing.undoing import commit
 
-ROUNDS = int(os.environ.get("LAKEBASE_BENCH_UNDO_ROUNDS", "3"))
+ROUNDS = setting("UNDO_ROUNDS", 3)
 ROW_BYTES = 205
-LARGE_ROWS = int(os.environ.get("LAKEBASE_BENCH_UNDO_ROWS", "25_000_000"))
+LARGE_ROWS = setting("UNDO_ROWS", 25_000_000)
 SMALL_ROWS = LARGE_ROWS // 10
 FEW_ROWS = 1000
-MANY_ROWS = int(os.environ.get("LAKEBASE_BENCH_UNDO_MANY", "1_000_000"))
+MANY_ROWS = setting("UNDO_MANY", 1_000_000)
 CUSTOMERS = 1000
 _COPY_ROWS = 100_000
 _SAMPLE_SECONDS = 0.2

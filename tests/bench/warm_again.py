@@ -6,10 +6,10 @@ import statistics
 import time
 from pathlib import Path
 
-from bench.comparison import setting
 from bench.jobs import client, output
 from bench.report import Row, fact
 from bench.settling import wait_idle_page_server
+from bench.variables import setting
 from lakebase_testing.clients import Pgbench
 from lakebase_testing.environment import environment
 from lakebase_testing.local import LocalLakebase

@@ -11,6 +11,7 @@ import pytest
 from bench import autoscale, report, reshard, scale
 from bench.report import Row, fact
 from bench.servers import ending
+from bench.variables import setting
 from lakebase_testing.environment import Unavailable
 from lakebase_testing.metrics import quantile
 from lakebase_testing.postgres import StockServer
@@ -102,6 +103,23 @@ def test_a_row_goes_with_the_part_that_measures_it(
     assert measured(tmp_path) == {"P13", "P13-page-server"}
 
 
+def test_a_row_of_the_manual_runs_its_part(bench: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """A mistyped row starts nothing."""
+    monkeypatch.setitem(bench.PARTS, "ordinary", (("J",), lambda: [fact("J-tpcb", "TPC-B", "tps", 1)]))
+
+    assert (bench.main(["J-tcpb"]), measured(tmp_path)) == (2, set())
+    assert (bench.main(["J-tpcb"]), measured(tmp_path)) == (0, {"J-tpcb"})
+
+
+@pytest.mark.parametrize("typed", ["1GB", "0", "-1", "1.5"])
+def test_a_wrong_number_is_refused_by_name(monkeypatch: pytest.MonkeyPatch, typed: str) -> None:
+    """These ended in a traceback, some only after the servers had run."""
+    monkeypatch.setenv("LAKEBASE_BENCH_MB", typed)
+
+    with pytest.raises(Unavailable, match=f"LAKEBASE_BENCH_MB is '{typed}': write a whole number above 0, such as 450"):
+        setting("MB", 450)
+
+
 def test_a_whole_run_names_what_it_leaves_out(bench: ModuleType, capsys: pytest.CaptureFixture[str]) -> None:
     """A row that is silently left out would go unnoticed."""
     bench.main([])
@@ -172,10 +190,8 @@ def test_longest_transaction_is_compared_over_equal_times() -> None:
 def test_scale_is_refused_without_room_and_names_a_size_that_fits() -> None:
     """A full disk would end the run only after an hour."""
     with pytest.raises(Unavailable, match=r"50 GB need 116 GB of disk, and 54 GB are free: .*LAKEBASE_BENCH_GB=19$"):
-        scale.larger_size("50", 54 * 10**9)
-    with pytest.raises(Unavailable, match="write a whole number"):
-        scale.larger_size("10GB", 54 * 10**9)
-    assert scale.larger_size("19", 54 * 10**9) == 19
+        scale.larger_size(50, 54 * 10**9)
+    assert scale.larger_size(19, 54 * 10**9) == 19
 
 
 def test_rare_seconds_count_with_their_share_of_the_transactions() -> None:
