@@ -57,13 +57,13 @@ def results(directory: Path, *rows: Row, at: float = datetime(2099, 1, 2, 12).ti
 
 
 def test_every_goal_against_the_peer_is_shown() -> None:
-    """No loss may be left out. The exception is a count of bytes."""
+    """No loss may be left out."""
     goals = {name for name, row in stored().items() if name.startswith(("J-", "rig-")) and row["goal"]}
 
     for page in (PAGE, GOALS):
         shown = (TOP / page).read_text()
 
-        assert {name for name in goals if f"| {name} |" not in shown} == {"J-safekeeper"}
+        assert {name for name in goals if f"| {name} |" not in shown} == set()
 
 
 def test_the_page_names_the_slowdown_of_the_rig() -> None:
