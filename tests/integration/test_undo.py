@@ -1,11 +1,9 @@
-"""`psql --at`, `history --table` and `revert`, on one lakebase. `test_undo_against_stock.py` has `recover`."""
+"""`revert`, on one lakebase. `test_undo_against_stock.py` has `recover`."""
 
 import json
 import re
 from collections.abc import Iterator
 from dataclasses import astuple
-from datetime import datetime
-from typing import Any
 
 import psycopg
 import pytest
@@ -58,19 +56,6 @@ def app(lakebase: LocalLakebase) -> Iterator[Connection]:
 def has_pg_cron() -> bool:
     """Set-up adds it only to the PostgreSQL that it unpacks."""
     return (environment().postgres_bin.resolve().parent / "lib" / "pg_cron.so").exists()
-
-
-def test_psql_reads_the_past_and_cannot_write(lakebase: LocalLakebase, app: Connection) -> None:
-    """The exit status is that of psql."""
-    commit(app, "CREATE TABLE t AS SELECT 'then' AS word")
-    moment = str(value(app, "SELECT pg_current_wal_insert_lsn()::text"))
-    commit(app, "UPDATE t SET word = 'now'")
-
-    seen = stored(lakebase).command("psql", "--at", moment, "-Atc", "TABLE t", "-c", "DELETE FROM t", check=False)
-
-    assert (seen.stdout, seen.returncode) == ("then\n", 1)
-    assert "read-only transaction" in seen.stderr
-    assert "temporary copy" in seen.stderr
 
 
 @pytest.fixture
@@ -585,7 +570,13 @@ def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, ap
         INSERT INTO t VALUES ('a', 'x', 1)
         """,
     )
-    xid = commit(app, "UPDATE t SET n = 2; GRANT SELECT ON t TO PUBLIC")
+    # Only the GRANT is DDL that stays. Regression: temporary objects were reported, too, such as those of a customer's revert.
+    xid = commit(
+        app,
+        "UPDATE t SET n = 2; GRANT SELECT ON t TO PUBLIC",
+        "CREATE TEMP TABLE scratch (id serial PRIMARY KEY, parent int REFERENCES scratch, note text DEFAULT '')",
+        "CREATE TEMP VIEW notes AS SELECT note FROM scratch; CREATE FUNCTION pg_temp.one() RETURNS int RETURN 1",
+    )
 
     told = stored(lakebase).command("revert", xid, "--apply").stdout
     lakebase.command("recover", "--table", "part", "--before", xid)
@@ -616,100 +607,6 @@ def test_side_effects_of_owners_functions_stop_the_revert(lakebase: LocalLakebas
     assert "has deferred the trigger late and written to public.other" in errors
     assert "\nNo rows were changed.\n" in errors
     assert rows(app, "TABLE t") == rows(app, "TABLE other") == []
-
-
-def test_history_of_a_table_lists_each_committed_transaction(lakebase: LocalLakebase, app: Connection) -> None:
-    """Whatever its size, and whichever files had the rows. One transaction begins before the span, and in another segment."""
-    table = '"Or\'ders"'
-    commit(
-        app,
-        f"CREATE TABLE {table} (id int PRIMARY KEY, n int) PARTITION BY RANGE (id); CREATE TABLE other (n int)",
-        f"CREATE TABLE low PARTITION OF {table} FOR VALUES FROM (0) TO (100)",
-        f"CREATE TABLE high PARTITION OF {table} FOR VALUES FROM (100) TO (200)",
-        f"INSERT INTO {table} SELECT generate_series(90, 109)",
-    )
-    with lakebase.connect() as slow, superuser(lakebase) as admin:
-        slow.execute("BEGIN; UPDATE low SET n = 1 WHERE id = 90")
-        admin.execute("SELECT pg_switch_wal()")
-        commit(app, "DELETE FROM low WHERE id = 91")
-        since = str(value(app, "SELECT pg_current_wal_insert_lsn()::text"))
-        saved = commit(
-            app,
-            "SAVEPOINT a; DELETE FROM low WHERE id = 92; SAVEPOINT b; DELETE FROM high; ROLLBACK TO b",
-            f"UPDATE {table} SET n = 2 WHERE id IN (99, 100); INSERT INTO low VALUES (1)",
-        )
-        app.execute("BEGIN; DELETE FROM high; ROLLBACK")
-        commit(app, "INSERT INTO other VALUES (1); SELECT FROM high FOR UPDATE")
-        early = str(value(slow, "SELECT txid_current()"))
-        slow.execute("COMMIT")
-    rewrote = commit(app, f"ALTER TABLE {table} ALTER n TYPE int8")
-    app.execute("BEGIN; DELETE FROM high WHERE id < 103")
-    prepared = str(value(app, "SELECT txid_current()"))
-    app.execute("PREPARE TRANSACTION 'p'")
-    truncated = commit(app, "TRUNCATE low; INSERT INTO low VALUES (1), (2)")
-    app.execute("COMMIT PREPARED 'p'")
-    detached = commit(app, f"ALTER TABLE {table} DETACH PARTITION high")
-    commit(app, "DELETE FROM high")
-
-    def listed(*options: str) -> dict[str, list[dict[str, object]]]:
-        return json.loads(lakebase.command("history", "--table", table, "--json", "--since", since, *options).stdout)
-
-    stored(lakebase)
-    whole, newest = listed(), listed("--limit", "2")
-    rest = listed("--until", str(newest["remarks"][0]).split()[-1])
-
-    keys = ("inserted", "updated", "deleted", "truncated", "undo")
-    assert [(str(entry["transaction"]), *map(entry.get, keys)) for entry in whole["entries"]] == [
-        (saved, 1, 2, 1, False, f"revert {saved}"),
-        (early, 0, 1, 0, False, f"revert {early}"),
-        (rewrote, 0, 0, 0, False, f"psql --before {rewrote}"),
-        (truncated, 2, 0, 0, True, f"revert {truncated}"),
-        (prepared, 0, 0, 3, False, f"revert {prepared}"),
-        (detached, 0, 0, 0, False, f"psql --before {detached}"),
-    ]
-    assert whole["entries"][3]["what"] == f"app: truncated public.low; 2 rows inserted in public.{table}"
-    assert (whole["remarks"], rest["entries"] + newest["entries"]) == ([], whole["entries"])
-
-
-def test_history_of_a_table_filters_by_key_and_by_rows(lakebase: LocalLakebase, app: Connection) -> None:
-    """The key follows columns that are null, dropped, or stored outside the row, and a partition has another order."""
-    commit(
-        app,
-        "CREATE TABLE t (gone int2, note text, id int8 PRIMARY KEY, tag uuid, word text) PARTITION BY RANGE (id)",
-        "CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (50); ALTER TABLE t DROP gone",
-        "CREATE TABLE high (word text, tag uuid, id int8 NOT NULL, note text); ALTER TABLE t ATTACH PARTITION high DEFAULT",
-    )
-    since = str(value(app, "SELECT pg_current_wal_insert_lsn()::text"))
-    with app.transaction(), app.cursor().copy("COPY t (id, word) FROM STDIN") as copy:
-        copy.write("".join(f"{n}\tw{n}\n" for n in range(1, 100)))
-    loaded = str(value(app, "SELECT xmin::text FROM t LIMIT 1"))
-    noted = commit(
-        app, "UPDATE t SET note = (SELECT string_agg(md5(n::text), '') FROM generate_series(1, 300) n) WHERE id = 7"
-    )
-    other = commit(app, "UPDATE t SET note = repeat('x', 200), word = 'it''s 7' WHERE id IN (8, 9, 60)")
-    commit(
-        app, "UPDATE t SET tag = gen_random_uuid() WHERE id = 6; SAVEPOINT a; DELETE FROM t WHERE id = 7; ROLLBACK TO a"
-    )
-    commit(app, "INSERT INTO t (id) VALUES (7), (200) ON CONFLICT DO NOTHING")
-    moment = value(app, "SELECT now()")
-    assert isinstance(moment, datetime)
-    deleted = commit(app, "SELECT FROM t WHERE id = 7 FOR KEY SHARE; SAVEPOINT a; DELETE FROM t WHERE id = 7")
-    # The newest segment then has only the rest of a record.
-    until = str(value(app, "SELECT pg_logical_emit_message(false, 'long', repeat('x', 17 << 20), true)::text"))
-    app.execute("VACUUM t")
-    database = api.local(stored(lakebase).directory.root)
-
-    def listed(**options: Any) -> list[str]:
-        return [str(it.transaction) for it in database.history("t", since=since, until=until, **options).entries]
-
-    typed = lakebase.command("history", "--table=t", "--since", since, "--key=7", "--min-rows=2", "--json").stdout
-    assert [str(entry["transaction"]) for entry in json.loads(typed)["entries"]] == [loaded]
-    assert listed(key=7) == [loaded, noted, deleted]
-    assert listed(key={"word": "it's 7", "id": 60}) == [other]
-    assert listed(min_rows=3) == [loaded, other]
-    assert [str(it.transaction) for it in database.history("t", since=moment).entries] == [deleted]
-    with pytest.raises(api.Error, match='--key: invalid input syntax for type uuid: "7"'):
-        listed(key={"tag": 7})
 
 
 def test_revert_finds_the_blocks_of_an_unvacuumed_table_in_the_wal(lakebase: LocalLakebase, app: Connection) -> None:
@@ -831,7 +728,7 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase) -
         assert "\n  cron.job: the transaction changed pg_cron jobs" in errors
         assert "\n  the transaction changed large objects" in errors
         assert "  two.plain: 1 row can go back, in the column n\n      n 2 → 1\n" in preview
-        assert "It also ran DDL" in preview
+        assert "It also ran DDL, which changed pg_attribute, pg_class, pg_depend, pg_type." in preview
         assert rows(connection, "TABLE one.plain UNION ALL TABLE two.plain") == [(2,), (2,)]
         commit(connection, "DROP EXTENSION pg_cron; DROP TABLE public.unlogged; DROP SCHEMA one, two CASCADE")
         commit(connection, "SELECT lo_unlink(7)")

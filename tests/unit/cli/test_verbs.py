@@ -553,7 +553,7 @@ def test_no_verb_lacks_its_success() -> None:
         found = {name: verb.forms for name, verb in program.commands.items() if isinstance(verb, Verb)}
         return {*found, *(f"{name} {form}" for name, forms in found.items() for form in forms)} - {"completion"}
 
-    # These two are conversations with real servers: see `test_undo.py` of the integration tests and the scenarios.
+    # These two are conversations with real servers: see `test_undo*.py` of the integration tests and the scenarios.
     shared = {*SUCCESSES, "revert", "recover"}
     assert verbs(commands_and_options.lakebase()) - {"up", "down", "list", "ui", "kill", "freeze"} == shared
     assert verbs(commands_and_options.plugin()) - {"report", "render"} == shared

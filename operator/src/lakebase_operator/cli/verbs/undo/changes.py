@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from lakebase_operator.cli.verbs.undo.logins import readers_session, reserve_branch
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, copy_rows, readable
 from lakebase_operator.cli.verbs.undo.tables import Table, oid_array, read_tables
+from lakebase_operator.cli.verbs.undo.temporary import lasting_catalogs
 from lakebase_operator.cli.verbs.undo.written import FindBlocks
 from lakebase_operator.postgres.psql import Session, literal
 from lakebase_operator.postgres.shell import PrimaryShell
@@ -193,9 +194,8 @@ def find_changes(
     _find_places(before, after, xid, fill_blocks, show)
     oids, overwritten = _keep_own_rows(before, after, xid, parts)
     oids |= replaced
-    names = after.texts(
-        f"SELECT relname FROM pg_class WHERE oid = ANY ({oid_array(sorted(oids - new.keys()))}) ORDER BY 1"
-    )
+    catalogs = lasting_catalogs(before, oids - new.keys()) | lasting_catalogs(after, oids - new.keys())
+    names = after.texts(f"SELECT relname FROM pg_class WHERE oid = ANY ({oid_array(sorted(catalogs))})")
     names = sorted([*names, *(name for name in _DEFINITIONS if defined[name] != redefined[name])])
     # What a branch writes by itself hides what the transaction did to the same rows. Each branch makes all jobs of pg_cron
     # inactive. So a change of that column shows in the places, and any other in the contents.

@@ -132,7 +132,7 @@ def take_back(target: Target, person: Person, transactions: Sequence[int], choic
             # Conflicts may yet stop this run, and the next one needs the same rows.
             branches.keep(kept.branch, KEPT_MINUTES)
         _trace(present, mistakes, stages, notes)
-        outcome = settle(present, [it for it in stages if it.plan], _empty_outcome(mistakes, notes, choices))
+        outcome = settle(present, [it for it in stages if it.plan], _empty_outcome(mistakes, choices))
         if kept and outcome.reverted_by is not None:
             branches.delete(kept.branch)
         if own and outcome.rows:
@@ -321,11 +321,9 @@ def _trace(present: Present, mistakes: Sequence[Mistake], stages: Sequence[Stage
         Tracer(person, mistake.timeline, superuser, live, reverts, later, seconds).trace(stage.plan)
 
 
-def _empty_outcome(mistakes: Sequence[Mistake], notes: Sequence[Note], choices: Choices) -> Outcome:
+def _empty_outcome(mistakes: Sequence[Mistake], choices: Choices) -> Outcome:
     xids = tuple(it.timeline.end.xid for it in reversed(mistakes))
-    # The only DDL of a revert is that of its temporary tables.
-    others = (it for it in mistakes if all(note.by_transaction != it.timeline.end.xid for note in notes))
-    catalogs = tuple(sorted({name for it in others for name in it.findings.catalogs}))
+    catalogs = tuple(sorted({name for it in mistakes for name in it.findings.catalogs}))
     left_out = tuple(dict.fromkeys(choices.excepted))
     return Outcome(xids[0], mistakes[0].findings.database, (), left_out, catalogs, transactions=xids)
 
