@@ -28,7 +28,7 @@ class Spent:
     core: float
 
     @staticmethod
-    def of(page_server: PageServer) -> "Spent":
+    def of(page_server: PageServer) -> Spent:
         """The time since the start of the process."""
         pid = page_server.process.pid
         # The clock that clock_getcpuclockid(3) returns. /proc counts in steps of 10 ms, and a round of a small shard has few.
@@ -37,7 +37,7 @@ class Spent:
         fields = procfs.read(pid, f"task/{pid}/stat").rpartition(")")[2].split()
         return Spent(total, (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"))
 
-    def since(self, earlier: "Spent") -> "Spent":
+    def since(self, earlier: Spent) -> Spent:
         """The time between an earlier reading and this one."""
         return Spent(self.total - earlier.total, self.core - earlier.core)
 

@@ -55,7 +55,7 @@ def judge_held_wal(checks: Checks, cluster: LocalCluster, receiver: Receiver, en
         try:
             held = assert_safekeepers_equal(cluster, start, end)
             stored = assert_files_equal(cluster, receiver.directory, start, end, whole=True)
-        except (FileNotFoundError, AssertionError):
+        except FileNotFoundError, AssertionError:
             # A safekeeper reuses the file of a removed segment, so the comparison may fail for WAL that was removed meanwhile.
             if max(cluster.positions("oldest_lsn")) == start:
                 raise

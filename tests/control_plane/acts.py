@@ -6,7 +6,6 @@ An act that is impossible at its moment does nothing, so every list of acts is a
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from random import Random
-from typing import TypeVar
 
 from control_plane.acceptor import START_LSN
 from control_plane.agent import Agent
@@ -23,15 +22,13 @@ from lakebase_operator.plan.core.quorum import is_majority
 from lakebase_operator.plan.model import JobState, RequestKind
 from lakebase_operator.plan.operations.sizes.step_types import Size
 
-Item = TypeVar("Item")
-
 NAMES = ("a", "b", "c")
 SLEEPY = {"sleepAfter": "5s", "replicas": 1}
 DEEPLY_SLEEPY = {**SLEEPY, "storageSleepAfter": "5s"}
 BACKUP = {"to": {"url": "s3://second/demo"}}
 
 
-def _pick(items: Sequence[Item], number: int) -> Item | None:
+def _pick[Item](items: Sequence[Item], number: int) -> Item | None:
     return items[number % len(items)] if items else None
 
 

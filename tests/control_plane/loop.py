@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from control_plane.members import Members
 from control_plane.storage import Storage
@@ -29,9 +28,6 @@ STORE = "object storage"
 """In `Operator.cut_off`: the operator does not reach object storage."""
 _EXPECTING_MS, _CALM_MS = 2_000, 60_000
 """The pauses between requests for the branch list, as in `platform/branch_list_poll.py`."""
-
-
-Report = TypeVar("Report")
 
 
 @dataclass(eq=False)
@@ -127,7 +123,7 @@ class Operator:
             for known in (self.said, self.silent_since, self.failures):
                 known.pop(name, None)
 
-    def hear(self, name: str, said: Report | None, now: int) -> LastReport[Report]:
+    def hear[Report](self, name: str, said: Report | None, now: int) -> LastReport[Report]:
         """Polls a member that answers `said`, or with None does not answer."""
         if said is None or name in self.cut_off:
             self.silent_since.setdefault(name, now)

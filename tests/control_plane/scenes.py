@@ -4,7 +4,6 @@ import pickle
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import wraps
-from typing import ParamSpec, TypeVar
 
 from control_plane.clusters import demo
 from control_plane.world import Planner, World
@@ -15,11 +14,8 @@ from lakebase_operator.plan.model import Observed, Plan, Step, WriteStatus
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeReport, LastReport, LogReport
 
-_Arguments = ParamSpec("_Arguments")
-_Scene = TypeVar("_Scene")
 
-
-def made_once(make: Callable[_Arguments, _Scene]) -> Callable[_Arguments, _Scene]:
+def made_once[**Arguments, Scene](make: Callable[Arguments, Scene]) -> Callable[Arguments, Scene]:
     """Runs a scene's rounds once for the same arguments. Each call returns a copy of its own, in a fiftieth of the time.
 
     A test that patches the planner or the world must do so after the call, or its patch would get into later copies.
@@ -27,7 +23,7 @@ def made_once(make: Callable[_Arguments, _Scene]) -> Callable[_Arguments, _Scene
     pickled: dict[str, bytes] = {}
 
     @wraps(make)
-    def copy(*arguments: _Arguments.args, **keywords: _Arguments.kwargs) -> _Scene:
+    def copy(*arguments: Arguments.args, **keywords: Arguments.kwargs) -> Scene:
         key = repr((arguments, keywords))
         if key not in pickled:
             pickled[key] = pickle.dumps(make(*arguments, **keywords))

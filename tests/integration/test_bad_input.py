@@ -84,7 +84,7 @@ def throw(port: int, data: bytes, context: ssl.SSLContext | None = None) -> None
             wire.shutdown(socket.SHUT_WR)
             while wire.recv(65_536):
                 pass
-    except (OSError, ssl.SSLError):
+    except OSError, ssl.SSLError:
         return
 
 
@@ -183,7 +183,7 @@ def test_calls_with_wrong_contents_get_an_error_that_says_so(cluster: LocalClust
         for name, (method, path, body) in cases.items():
             try:
                 reply = safekeeper.admin.call(method, path, body)
-            except (BrokenPipeError, ConnectionResetError, ssl.SSLError):
+            except BrokenPipeError, ConnectionResetError, ssl.SSLError:
                 # The server may refuse a body above the limit before the client has sent all of it.
                 assert name == "huge body"
                 continue

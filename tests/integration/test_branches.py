@@ -203,7 +203,7 @@ def test_nobody_connects_before_a_branch_is_prepared(lakebase: LocalLakebase) ->
             try:
                 with as_superuser(branch.superuser()) as connection:
                     return bool(value(connection, "select count(*) from pg_stat_activity where query like 'do $$%%'"))
-            except (KeyError, psycopg.OperationalError):
+            except KeyError, psycopg.OperationalError:
                 return False
 
         wait_for("onCreateSQL to run", waiting)

@@ -78,7 +78,7 @@ def first_byte(port: int, context: ssl.SSLContext) -> bytes:
         ):
             wire.sendall(b"GET /v1/status HTTP/1.1\r\nhost: x\r\n\r\n")
             return wire.recv(1)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return b""
 
 

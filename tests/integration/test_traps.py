@@ -190,7 +190,7 @@ class Repeated:
         self._thread = threading.Thread(target=self._run, daemon=True)
         self.rounds = 0
 
-    def __enter__(self) -> "Repeated":
+    def __enter__(self) -> Repeated:
         self._thread.start()
         return self
 

@@ -410,7 +410,7 @@ def visitors(lakebase: LocalLakebase) -> Generator[dict[int, int]]:
                     connection = connection or psycopg.connect(lakebase.dsn(), autocommit=True, connect_timeout=10)
                     connection.execute("UPDATE members SET visits = %s WHERE id = %s", (visit, row))
                     visits[row] = visit
-                except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
+                except psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction:
                     connection = None
                     assert time.monotonic() < deadline
                     hold(0.1)

@@ -137,7 +137,7 @@ def place(lakebase: LocalLakebase, zones: dict[str, str], told: list[str]) -> No
     before, draft = changes(), lakebase.root / "places.json"
     draft.write_text(json.dumps({name: {"zone": zone} for name, zone in zones.items()}))
     draft.replace(lakebase.directory.root / "places.json")
-    wait_for("the zones", lambda: all(map(int.__gt__, changes(), before)))
+    wait_for("the zones", lambda: all(map(int.__gt__, changes(), before, strict=False)))
 
 
 def logged(lakebase: LocalLakebase, members: list[str], text: str) -> list[int]:

@@ -61,7 +61,7 @@ class Churn:
                         for statement in (_CREATE, self._random.choice(_CHANGES)):
                             connection.execute(statement.format(t=table).encode())
                         self.changes += 1
-            except (psycopg.OperationalError, psycopg.InterfaceError):
+            except psycopg.OperationalError, psycopg.InterfaceError:
                 continue  # The server has gone away, as it does in a restore.
             except psycopg.Error as error:
                 self._failures.append(error)

@@ -121,7 +121,7 @@ class Inserters:
             try:
                 with socket.socket(fileno=os.dup(connection.fileno())) as wire:
                     wire.shutdown(socket.SHUT_RDWR)
-            except (OSError, psycopg.OperationalError):
+            except OSError, psycopg.OperationalError:
                 continue  # The connection was closed meanwhile.
 
     def _run(self, number: int) -> None:
@@ -189,7 +189,7 @@ class Pgbench:
         command = [str(environment().postgres_bin / "pgbench"), "--initialize", "--quiet", f"--scale={scale}", dsn]
         subprocess.run(command, check=True, capture_output=True)
 
-    def __enter__(self) -> "Pgbench":
+    def __enter__(self) -> Pgbench:
         self._thread.start()
         return self
 
@@ -253,7 +253,7 @@ class Auditor:
         self.audits = 0
         self._thread = threading.Thread(target=self._run, name="auditor", daemon=True)
 
-    def __enter__(self) -> "Auditor":
+    def __enter__(self) -> Auditor:
         self._thread.start()
         return self
 
@@ -278,7 +278,7 @@ class Auditor:
             try:
                 with psycopg.connect(dsn, autocommit=True) as connection:
                     sums = tpcb_sums(connection)
-            except (psycopg.OperationalError, psycopg.InterfaceError):
+            except psycopg.OperationalError, psycopg.InterfaceError:
                 continue  # The server may go away at any time.
             except psycopg.Error as error:
                 self._failures.append(repr(error))

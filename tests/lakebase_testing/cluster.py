@@ -71,7 +71,7 @@ def _moments(lines: Sequence[str]) -> int:
 class Safekeeper:
     """One safekeeper process and its data."""
 
-    def __init__(self, cluster: "LocalCluster", ordinal: int, wrapper: Sequence[str] = ()) -> None:
+    def __init__(self, cluster: LocalCluster, ordinal: int, wrapper: Sequence[str] = ()) -> None:
         self.member = ordinal + 1
         self.name = naming.safekeeper(NAME, ordinal)
         self.directory = cluster.directory / self.name
@@ -151,7 +151,7 @@ class Writer:
 
     def __init__(
         self,
-        cluster: "LocalCluster",
+        cluster: LocalCluster,
         ordinal: int,
         parameters: Mapping[str, str],
         wrapper: Sequence[str],

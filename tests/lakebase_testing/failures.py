@@ -31,7 +31,7 @@ class Counts:
     excused: int = 0
     """Those of the skipped tests that may always be skipped."""
 
-    def __add__(self, other: "Counts") -> "Counts":
+    def __add__(self, other: Counts) -> Counts:
         return Counts(*(ours + theirs for ours, theirs in zip(astuple(self), astuple(other), strict=True)))
 
     def __str__(self) -> str:

@@ -39,7 +39,7 @@ class Store:
     major: int
 
     @staticmethod
-    def open(directory: Path) -> "Store | None":
+    def open(directory: Path) -> Store | None:
         """Returns the store that `generate` has completed there, or None."""
         file = directory / _DESCRIPTION
         return Store(directory, **json.loads(file.read_text())) if file.exists() else None
@@ -47,7 +47,7 @@ class Store:
     @staticmethod
     def generate(
         directory: Path, mib: int, shards: int, *, pgbench_scale: int = 0, options: Sequence[str] = ()
-    ) -> "Store":
+    ) -> Store:
         """Imports tables of so many MiB together, beside pgbench's. options: further ones of `generate-tables`."""
         store = Store(directory, str(uuid.uuid4()), (mib << 20) // PAGE_BYTES // TABLES, shards, TESTED_MAJOR)
         work = scratch("generated")

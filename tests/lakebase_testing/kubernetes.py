@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 import yaml
 
@@ -38,7 +38,6 @@ _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 Document = dict[str, object]
 Found = dict[str, Document]
 """An object as the API server has it, by its parts: `metadata`, `spec`, `status`."""
-T = TypeVar("T")
 
 _SHARE: Document = {"requests": {"cpu": "100m"}}
 """The `resources` of a container. Without a CPU request, a container gets hardly any processor time on a busy node. A primary
@@ -66,7 +65,7 @@ def kubectl(*arguments: str, text: str | None = None, seconds: float = _COMMAND_
     return run("kubectl", *arguments, text=text, seconds=seconds)
 
 
-def wait_for(what: str, condition: Callable[[], T | None], seconds: float, tell: Callable[[], str] = str) -> T:
+def wait_for[T](what: str, condition: Callable[[], T | None], seconds: float, tell: Callable[[], str] = str) -> T:
     """`waiting.wait_for` at the pace of kubectl. A failed command counts as false, since nodes and pods may be down.
 
     Raises: AssertionError after the timeout, with `what` and the text that `tell` returns.

@@ -113,4 +113,4 @@ def wait_controllers() -> None:
         return kubectl("--namespace=kube-system", "get", *leases, "-o", "jsonpath={.items[*].spec.renewTime}").split()
 
     before = renewed()
-    wait_for("Kubernetes' controllers lead", lambda: all(map(str.__ne__, before, renewed())), 180)
+    wait_for("Kubernetes' controllers lead", lambda: all(map(str.__ne__, before, renewed(), strict=False)), 180)

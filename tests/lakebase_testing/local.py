@@ -297,7 +297,7 @@ class LocalLakebase:
         spec = cast("dict[str, dict[str, object]]", self.manifest["spec"])
         self.change(pageServers={**spec["pageServers"], "shards": count})
 
-    def branch(self, name: str, *options: str) -> "LocalBranch":
+    def branch(self, name: str, *options: str) -> LocalBranch:
         """Makes a branch with the options of the command `branch`; returns when it is ready."""
         return LocalBranch(self, name, self.command("branch", "--name", name, *options).stdout.splitlines()[-1])
 
@@ -585,7 +585,7 @@ def _is_primary(lakebase: LocalLakebase, status: ClusterStatus) -> bool:
     """Whether the agent of the status's primary says that it writes in the status's term."""
     try:
         reply = lakebase.admin(status.primary).call("GET", "/v1/status")
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return False  # The compute has been removed with its ports, or has ended.
     wanted = {"role": "primary", "state": "running", "term": status.term}
     return reply.status == 200 and all(reply.body[key] == value for key, value in wanted.items())

@@ -43,7 +43,7 @@ class OldDatabase:
     timestamp_pages: int
 
     @staticmethod
-    def make(directory: Path, member_bytes: int, timestamp_bytes: int) -> "OldDatabase":
+    def make(directory: Path, member_bytes: int, timestamp_bytes: int) -> OldDatabase:
         """Makes it in `directory`, which is empty."""
         server = StockServer.create(directory, base_backup(), settings={**PARAMETERS, "autovacuum": "off"})
         old = OldDatabase(server.data, member_bytes // PAGE_BYTES, timestamp_bytes // PAGE_BYTES)

@@ -88,7 +88,7 @@ def object_directory(kind: ObjectStorage, directory: Path) -> Path:
 class PageServer:
     """One page server process and its data."""
 
-    def __init__(self, cluster: "LocalCluster", name: str, shard: int, settings: PageServiceSettings) -> None:
+    def __init__(self, cluster: LocalCluster, name: str, shard: int, settings: PageServiceSettings) -> None:
         self.shard = shard
         self.name = naming.page_server(name, shard)
         self.generation = 0

@@ -90,7 +90,7 @@ class Scene(PodSite):
         subprocess.run([TOP / "scripts" / "pgbouncer-preload", self.library], check=True)
 
     @contextmanager
-    def running(self) -> Generator["Scene"]:
+    def running(self) -> Generator[Scene]:
         """Runs PostgreSQL, with the pooler's role and the user `app`, until the block ends. Then removes all files."""
         self.server.start()
         try:
@@ -149,7 +149,7 @@ class Member:
                 (self.directory / "new").replace(self.directory / name)
 
     @contextmanager
-    def running(self) -> Generator["Member"]:
+    def running(self) -> Generator[Member]:
         """Runs the process until the block ends."""
         self.process.start()
         try:
@@ -216,7 +216,7 @@ def succeeds(action: Callable[[], object]) -> Callable[[], bool]:
     def condition() -> bool:
         try:
             action()
-        except (OSError, psycopg.OperationalError):
+        except OSError, psycopg.OperationalError:
             return False
         return True
 

@@ -115,7 +115,7 @@ class StockServer:
         *,
         primary_conninfo: Mapping[str, str] | None = None,
         settings: Mapping[str, str] | None = None,
-    ) -> "StockServer":
+    ) -> StockServer:
         """Makes a server in `directory` from a backup, without starting it; with `primary_conninfo`, it is a standby."""
         give_to_postgres(directory)
         data = copy_tree(backup, directory / "data")

@@ -30,7 +30,7 @@ class Process:
     environment: Mapping[str, str] = field(default_factory=dict[str, str])
     wrapper: Sequence[str] = ()
     _running: subprocess.Popen[bytes] | None = None
-    _starver: "_Starver | None" = None
+    _starver: _Starver | None = None
 
     @property
     def pid(self) -> int:

@@ -18,7 +18,7 @@ def _parents() -> dict[int, int]:
         try:
             with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:  # noqa: PTH123  # See `_all`.
                 stat = file.read(512)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         # The name in parentheses may contain spaces and parentheses; the state and the parent come after the last one.
         parents[pid] = int(stat.rpartition(b")")[2].split()[1])
@@ -38,7 +38,7 @@ def read(pid: int, name: str) -> str:
     """Returns the contents of a file in /proc about a process; empty when the process has ended."""
     try:
         return Path(f"/proc/{pid}/{name}").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 
@@ -46,7 +46,7 @@ def state(pid: int) -> str | None:
     """Returns the state letter of a process (`R`, `S`, `T`, `Z`...), or None when the process has ended."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
 
 
@@ -54,7 +54,7 @@ def command_line(pid: int) -> str:
     """Returns the command line of a process; empty when the process has ended."""
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 
@@ -62,7 +62,7 @@ def program(pid: int) -> str:
     """Returns the file name of a process's program; empty when the process has ended, or belongs to another user."""
     try:
         return os.readlink(f"/proc/{pid}/exe").rpartition("/")[2]  # noqa: PTH115  # See `_all`.
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return ""
 
 
@@ -75,7 +75,7 @@ def users_of(directory: Path, programs: Collection[str]) -> list[int]:
             continue
         try:
             where = os.readlink(f"/proc/{pid}/cwd")  # noqa: PTH115  # See `_all`.
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             where = ""
         if where == needle or where.startswith(needle + "/") or needle in command_line(pid):
             found.append(pid)

@@ -29,7 +29,7 @@ class Declared:
     parameters: dict[str, str] = field(default_factory=dict[str, str])
     hba: tuple[str, ...] = ()
 
-    def changed(self, draw: random.Random, count: int) -> "Declared":
+    def changed(self, draw: random.Random, count: int) -> Declared:
         """Returns a copy with this many random changes, none of which can fail."""
         new = copy.deepcopy(self)
         for _ in range(count):
@@ -64,7 +64,7 @@ class Declared:
             postgres={"parameters": self.parameters, "hba": list(self.hba)},
         )
 
-    def differing_entries(self, other: "Declared") -> Iterator[str]:
+    def differing_entries(self, other: Declared) -> Iterator[str]:
         """Yields a regular expression for each role and database that the two do not declare alike."""
         yield from (f"role {it}" for it in ROLES if self.roles.get(it) != other.roles.get(it))
         for name in DATABASES:

@@ -6,16 +6,14 @@ The day is that of the last commit, not today: a commit always gets the same tes
 import math
 import subprocess
 from collections.abc import Sequence
-from typing import TypeVar
 
 import pytest
 
 _TESTS_A_DAY = 3
 _SECONDS_A_DAY = 86_400
-_Test = TypeVar("_Test")
 
 
-def slice_of(tests: Sequence[_Test], day: int) -> list[_Test]:
+def slice_of[Test](tests: Sequence[Test], day: int) -> list[Test]:
     """Returns the tests of a day, which lie far apart: the tests of one file are alike."""
     days = math.ceil(len(tests) / _TESTS_A_DAY)
     return list(tests[day % days :: days])

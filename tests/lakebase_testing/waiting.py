@@ -2,11 +2,8 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from lakebase_testing.environment import SAVES_CPU
-
-T = TypeVar("T")
 
 # The interval between two checks of a condition. At first it is short compared with everything that is measured here (heartbeats
 # of 200 ms). It grows to a share of the elapsed time, since most checks open a TLS connection to a busy process.
@@ -21,7 +18,7 @@ PATIENCE_SECONDS = 90.0
 CONNECT_SECONDS = 30
 
 
-def wait_for(
+def wait_for[T](
     what: str,
     condition: Callable[[], T | None],
     timeout_seconds: float = PATIENCE_SECONDS,

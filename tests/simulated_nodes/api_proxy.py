@@ -57,7 +57,7 @@ class ApiProxy:
         self.requests = Counter[str]()
         """All requests so far, by method and resource: `PUT lakebaseclusters/status`."""
 
-    async def __aenter__(self) -> "ApiProxy":
+    async def __aenter__(self) -> ApiProxy:
         self._session = self._access.connect()
         return self
 

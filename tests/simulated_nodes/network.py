@@ -10,9 +10,7 @@ import subprocess
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
-from typing import Self, TypeVar
-
-T = TypeVar("T")
+from typing import Self
 
 _CLONE_NEWNET = 0x40000000
 BACKLOG = 4096
@@ -53,7 +51,7 @@ def destination(sockname: tuple[str, ...]) -> str:
     return sockname[0].removeprefix("::ffff:")
 
 
-def _aside(work: Callable[[], T]) -> T:
+def _aside[T](work: Callable[[], T]) -> T:
     """Runs `work` in a throwaway thread: `setns` affects only the calling thread, and a socket keeps its namespace."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(work).result()

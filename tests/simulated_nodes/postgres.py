@@ -41,7 +41,7 @@ class Postgres:
             finally:
                 # `_pass` also closes the connection, but not if its task is cancelled before starting.
                 await _close(to_writer)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             pass  # The client has disconnected and needs no answer.
         finally:
             await _close(writer)

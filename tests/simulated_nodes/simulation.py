@@ -149,7 +149,7 @@ class Simulation:
 
     # --- In the thread -----------------------------------------------------------------------------------------------------
 
-    async def _serve(self, postgres: int, started: "Future[asyncio.AbstractEventLoop]") -> None:
+    async def _serve(self, postgres: int, started: Future[asyncio.AbstractEventLoop]) -> None:
         async with AsyncExitStack() as stack:
             # Runs last: a closed TLS connection, such as a watch, needs a moment for the API server's close_notify.
             stack.push_async_callback(asyncio.sleep, _FAREWELL_SECONDS)

@@ -10,7 +10,6 @@ from asyncio.sslproto import SSLProtocol
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from pydantic import ValidationError
@@ -21,9 +20,6 @@ from lakebase_operator.plan.model import DemoteReply
 from lakebase_operator.plan.reports import CallProblem, ShardRange, Standing, StorageTrouble, StoredShardMap
 from lakebase_operator.platform import CallFailed, admin_replies
 from lakebase_operator.platform.admin_access import Credentials
-
-Member = TypeVar("Member", bound=AdminClient)
-Report = TypeVar("Report")
 
 NAME = "demo-0"
 MIB = 1 << 20
@@ -48,7 +44,7 @@ def credentials(directory: Path, role: str) -> Credentials:
     return Credentials(certificate, certificate, key)
 
 
-def answered(
+def answered[Member: AdminClient, Report](
     directory: Path, member: type[Member], body: bytes, call: Callable[[Member], Awaitable[Report]], headers: str = ""
 ) -> Report:
     """Makes a call to a fake member that answers with this body, and returns the client's result."""

@@ -32,7 +32,7 @@ class Place:
     right: float
     bottom: float
 
-    def touches(self, other: "Place") -> bool:
+    def touches(self, other: Place) -> bool:
         """Whether the two boxes overlap."""
         beside = self.right <= other.left or other.right <= self.left
         return not (beside or self.bottom <= other.top or other.bottom <= self.top)

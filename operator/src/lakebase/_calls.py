@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Self, TypedDict, TypeVar, Unpack
+from typing import Self, TypedDict, Unpack
 
 from lakebase._databases import Named
 from lakebase._error import Error
@@ -36,8 +36,6 @@ from lakebase_operator.platform.local.invocation import FROM_PYTHON
 from lakebase_operator.platform.local.known_directories import default_directory
 from lakebase_operator.postgres.login import Login
 from lakebase_operator.postgres.psql import identifier, literal
-
-_Result = TypeVar("_Result")
 
 _UNNAMED = re.compile("tmp-[0-9a-f]{8}")
 _UNNAMED_LIFETIME = "1d"
@@ -231,7 +229,7 @@ class Calls:
         database: str | None,
         since: str | datetime | None,
         until: str | datetime | None,
-        key: "Mapping[str, object] | int | str | uuid.UUID | None",
+        key: Mapping[str, object] | int | str | uuid.UUID | None,
         rows_min: int | None,
         limit: int,
     ) -> Listing:
@@ -303,8 +301,8 @@ class Calls:
             )
         )
 
-    def _run(self, call: Callable[[Target, Person], _Result]) -> _Result:
-        def run() -> _Result:
+    def _run[Result](self, call: Callable[[Target, Person], Result]) -> Result:
+        def run() -> Result:
             before = FROM_PYTHON.set(True)
             try:
                 with self._connect() as host:
@@ -352,7 +350,7 @@ def _moment(argument: str, given: str | datetime | None) -> str | None:
     return None if given is None else _parsed(argument, str, given)
 
 
-def _parsed(argument: str, parse: Callable[[str], _Result], text: object) -> _Result:
+def _parsed[Result](argument: str, parse: Callable[[str], Result], text: object) -> Result:
     if not isinstance(text, str):
         raise Error(f"{argument}: must be a string, as on the command line, not a {type(text).__name__}")
     try:

@@ -98,7 +98,7 @@ def receive(connection: _socket.socket) -> tuple[Kind | None, Any]:
     """Returns the next message; its kind is None if the other side is gone."""
     try:
         message = _read(connection, *_LENGTH.unpack(_read(connection, _LENGTH.size)))
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         return None, None
     # The class of a result may import the operator, which sets the garbage collector.
     thresholds = gc.get_threshold()

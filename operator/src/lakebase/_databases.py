@@ -28,12 +28,12 @@ class Named:
     identity: str = ""
 
 
-def local(directory: str | os.PathLike[str] | None = None) -> "Lakebase":
+def local(directory: str | os.PathLike[str] | None = None) -> Lakebase:
     """Returns the lakebase that `lakebase up` has made in a directory; by default the nearest `.lakebase`. Raises: Error."""
     return Lakebase(import_calls().local(Path(), None if directory is None else Path(directory)))
 
 
-def kubernetes(name: str, *, namespace: str | None = None) -> "Lakebase":
+def kubernetes(name: str, *, namespace: str | None = None) -> Lakebase:
     """Returns a LakebaseCluster, reached by the kubeconfig or the pod's service account. Raises: Error."""
     return Lakebase(import_calls().kubernetes(name, namespace))
 
@@ -41,7 +41,7 @@ def kubernetes(name: str, *, namespace: str | None = None) -> "Lakebase":
 class Database:
     """A lakebase or a branch. Every method may raise Error."""
 
-    def __init__(self, calls: "Calls", named: Named) -> None:
+    def __init__(self, calls: Calls, named: Named) -> None:
         self._calls, self._named = calls, named
         self.name = named.name
 
@@ -61,7 +61,7 @@ class Database:
         expires_after: str | None = None,
         on_create_sql: Sequence[str] = (),
         timeout: float = TIMEOUT_SECONDS,
-    ) -> "Branch":
+    ) -> Branch:
         """Makes a branch, and returns when clients can connect. The arguments are those of `lakebase branch create`.
 
         Without a name, it gets a random one, expires after a day, and is deleted if this call fails or is interrupted.
@@ -77,10 +77,10 @@ class Database:
         database: str | None = None,
         since: str | datetime | None = None,
         until: str | datetime | None = None,
-        key: "Mapping[str, object] | int | str | UUID | None" = None,
+        key: Mapping[str, object] | int | str | UUID | None = None,
         min_rows: int | None = None,
         limit: int = 50,
-    ) -> "Listing":
+    ) -> Listing:
         """Returns the `entries` of `lakebase history`, oldest first, and its `remarks` on what they lack.
 
         key: the value of the table's primary key, or values by the names of their columns.
@@ -98,7 +98,7 @@ class Database:
         whole_rows: bool = False,
         trust_owners: bool = False,
         timeout: float = TIMEOUT_SECONDS,
-    ) -> "Outcome":
+    ) -> Outcome:
         """Shows or takes back one or several transactions, as `lakebase revert` does. With `apply`, conflicts raise Error."""
         # A text is one ID, and not a sequence of digits.
         given = [transaction] if isinstance(transaction, str) or not isinstance(transaction, Sequence) else transaction
@@ -129,7 +129,7 @@ class Database:
         whole_rows: bool = False,
         trust_owners: bool = False,
         timeout: float = TIMEOUT_SECONDS,
-    ) -> "CustomerOutcome":
+    ) -> CustomerOutcome:
         """Shows or takes back the changes of one customer's rows since a moment, as `lakebase revert --where` does.
 
         where: SQL, so never put untrusted text into it. With `apply`, conflicts raise Error.
@@ -167,10 +167,10 @@ class Database:
 class Lakebase(Database):
     """What `local` and `kubernetes` return."""
 
-    def __init__(self, calls: "Calls") -> None:
+    def __init__(self, calls: Calls) -> None:
         super().__init__(calls, calls.lakebase)
 
-    def find(self, name: str) -> "Branch | None":
+    def find(self, name: str) -> Branch | None:
         """Returns the branch of this name; None if there is none, or it has expired."""
         found = self._calls.find(name)
         return None if found is None else Branch(self._calls, found)
@@ -206,7 +206,7 @@ def _texts(given: str | Sequence[str]) -> tuple[str, ...]:
     return (given,) if isinstance(given, str) else tuple(given)
 
 
-def import_calls() -> "type[Calls]":
+def import_calls() -> type[Calls]:
     """Imports the operator, and undoes its setting of the garbage collector: this process is the user's."""
     thresholds = gc.get_threshold()
     from lakebase._calls import Calls

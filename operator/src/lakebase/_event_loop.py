@@ -3,12 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
-
-_Result = TypeVar("_Result")
 
 
-def outside_event_loop(call: Callable[[], _Result]) -> _Result:
+def outside_event_loop[Result](call: Callable[[], Result]) -> Result:
     """Calls a function that runs an event loop of its own. A thread can run only one."""
     if not _is_in_event_loop():
         return call()

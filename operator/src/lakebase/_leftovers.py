@@ -47,7 +47,7 @@ class Mark:
         """Returns None for a text that is no mark of this version."""
         try:
             return cls(**json.loads(text))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return None
 
     @property

@@ -3,24 +3,21 @@
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Generic, TypeVar
-
-_Branch = TypeVar("_Branch")
 
 _BRANCHES_AHEAD = 2
 """A branch's members start one after the other, so making a single one leaves the processors idle while short tests wait."""
 
 
-class Supply(Generic[_Branch]):
+class Supply[Branch]:
     """The branches of one worker of pytest. Every method may raise what `create` and `delete` raise."""
 
-    def __init__(self, create: Callable[[], _Branch], delete: Callable[[_Branch], None]) -> None:
+    def __init__(self, create: Callable[[], Branch], delete: Callable[[Branch], None]) -> None:
         self._create, self._delete = create, delete
         self._threads = ThreadPoolExecutor(_BRANCHES_AHEAD + 1, thread_name_prefix="lakebase")
         self._next = deque(self._threads.submit(create) for _ in range(_BRANCHES_AHEAD))
         self._deletion: Future[None] | None = None
 
-    def take(self) -> _Branch:
+    def take(self) -> Branch:
         """Returns a branch that no test has used. A call whose test was interrupted may still be waiting meanwhile."""
         try:
             first = self._next.popleft()
@@ -31,7 +28,7 @@ class Supply(Generic[_Branch]):
         finally:
             self._next.append(self._threads.submit(self._create))
 
-    def discard(self, branch: _Branch) -> None:
+    def discard(self, branch: Branch) -> None:
         """Begins to delete a branch, and waits for the deletion before it."""
         earlier, self._deletion = self._deletion, self._threads.submit(self._delete, branch)
         if earlier is not None:

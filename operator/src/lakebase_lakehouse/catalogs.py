@@ -203,7 +203,7 @@ class Rest:
         try:
             with self._connected() as client:
                 table = client.load_table(key)
-        except (NoSuchTableError, NoSuchNamespaceError):
+        except NoSuchTableError, NoSuchNamespaceError:
             return None
         return Loaded(table.metadata, table.metadata_location)
 

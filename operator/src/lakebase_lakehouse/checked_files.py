@@ -3,14 +3,12 @@
 import json
 import zlib
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from pydantic import TypeAdapter
 
 from lakebase_lakehouse.changes import Cursor
 from lakebase_lakehouse.left_out import Remembered
 
-Value = TypeVar("Value")
 Progress = dict[int, Cursor]
 """By the ID of a table's snapshot."""
 
@@ -18,7 +16,7 @@ _OBJECT = TypeAdapter(dict[str, object])
 
 
 @dataclass(frozen=True)
-class CheckedFile(Generic[Value]):
+class CheckedFile[Value]:
     """A file with one value under `key`. With a wrong digit there, the mirror would skip changes or reveal a column."""
 
     key: str

@@ -200,7 +200,7 @@ class LakeRows(LakeFiles):
         share = max(file.record_count / self._limits.file_rows, file.file_size_in_bytes / self._limits.file_bytes)
         return Size(file.record_count, dead, file.file_size_in_bytes, is_full=share >= 0.5)
 
-    def _append(self, arrays: Sequence["pa.Array[Any]"]) -> None:
+    def _append(self, arrays: Sequence[pa.Array[Any]]) -> None:
         if self._open is None:
             self._open = next(self._numbers), FileWriter(self._scratch, self._schema, self._fields)
         (number, writer), self.is_changed = self._open, True
@@ -209,7 +209,7 @@ class LakeRows(LakeFiles):
         if writer.rows >= self._limits.file_rows or writer.bytes >= self._limits.file_bytes:
             self.finish_file()
 
-    def _note(self, versions: Sequence["pa.Array[Any]"], number: int, positions: NDArray[np.intp]) -> None:
+    def _note(self, versions: Sequence[pa.Array[Any]], number: int, positions: NDArray[np.intp]) -> None:
         heaps, tids, xmins = (array.to_numpy() for array in versions)
         entries = np.empty(len(tids), ENTRY)
         entries["tid"], entries["xmin"], entries["file"], entries["position"] = tids, xmins, number, positions

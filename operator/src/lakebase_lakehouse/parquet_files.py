@@ -27,12 +27,12 @@ _BOUND_CHARACTERS = 16
 _FIELD_ID = b"PARQUET:field_id"
 
 
-def arrow_field(name: str, kind: pa.DataType, field_id: int, *, nullable: bool = True) -> "pa.Field[Any]":
+def arrow_field(name: str, kind: pa.DataType, field_id: int, *, nullable: bool = True) -> pa.Field[Any]:
     """Returns a field that has this ID in Parquet."""
     return pa.field(name, kind, nullable, {_FIELD_ID: str(field_id).encode()})
 
 
-def field_id_of(field: "pa.Field[Any]") -> int:
+def field_id_of(field: pa.Field[Any]) -> int:
     """Returns the ID of a field."""
     return int((field.metadata or {})[_FIELD_ID])
 
@@ -73,7 +73,7 @@ class FileWriter:
         self.bytes = 0
         """The size so far, without the rows that are still in memory."""
 
-    def add(self, arrays: Sequence["pa.Array[Any]"]) -> None:
+    def add(self, arrays: Sequence[pa.Array[Any]]) -> None:
         """Appends rows."""
         self._waiting.append(pa.RecordBatch.from_arrays(arrays, schema=self._schema))
         self._waiting_bytes += self._waiting[-1].nbytes
@@ -173,7 +173,7 @@ def plain_type(kind: pa.DataType) -> pa.DataType:
     return pa.binary(16) if kind == pa.uuid() else kind
 
 
-def _path_of(field: "pa.Field[Any]") -> str:
+def _path_of(field: pa.Field[Any]) -> str:
     """Returns the name of the Parquet column that has a field's values."""
     return f"{field.name}.list.element" if isinstance(field.type, pa.ListType) else field.name
 

@@ -30,7 +30,7 @@ class IndexFile:
         """)
         self._numbers = itertools.count()
 
-    def new_heap(self) -> "HeapIndex":
+    def new_heap(self) -> HeapIndex:
         """Returns an empty index."""
         return HeapIndex(self._database, next(self._numbers) << 32)
 

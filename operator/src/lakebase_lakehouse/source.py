@@ -74,7 +74,7 @@ class Rows:
 
     tids: Tids
     xmins: NDArray[np.int64]
-    values: Sequence["pa.Array[Any]"]
+    values: Sequence[pa.Array[Any]]
 
 
 def session_of(where: str, database: str) -> str:
@@ -247,7 +247,7 @@ def _versions(packed: Any, count: int = -1) -> tuple[Tids, NDArray[np.int64]]:
     return versions["block"].astype(np.int64) << 16 | versions["offset"], versions["xmin"].astype(np.int64)
 
 
-def _cast(array: "pa.Array[Any]", column: Column) -> "pa.Array[Any]":
+def _cast(array: pa.Array[Any], column: Column) -> pa.Array[Any]:
     wanted = column.mapped.arrow
     for step in (pa.binary(16), wanted) if wanted == pa.uuid() else (wanted,):
         array = array.cast(pa.list_(step) if column.is_list else step)

@@ -40,7 +40,7 @@ class Store(FileIO):
             else:
                 self._objects = from_url(self.url, retry_config={"retry_timeout": timedelta(seconds=_RETRY_SECONDS)})
 
-    def of_table(self, location: str) -> "Store":
+    def of_table(self, location: str) -> Store:
         """Returns the store of a table's directory: this one, unless S3 Tables has chosen the place."""
         return Store(bucket[0]) if (bucket := _TABLE_BUCKET.fullmatch(location.rstrip("/"))) else self
 
@@ -74,7 +74,7 @@ class Store(FileIO):
                     _write_durably(self._directory / key, content, if_absent=if_absent)
                 else:
                     obstore.put(self._objects, key, content, mode="create" if if_absent else "overwrite")
-            except (AlreadyExistsError, FileExistsError):
+            except AlreadyExistsError, FileExistsError:
                 return False
             except FileNotFoundError as error:
                 raise StoreFailed(

@@ -2,9 +2,6 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
-
-File = TypeVar("File")
 
 _SMALL_FILES_MAX = 8
 _MERGED_MIN = 4
@@ -29,28 +26,28 @@ class Size:
     is_full: bool
 
 
-def next_data_merge(files: Mapping[File, Size]) -> list[File]:
+def next_data_merge[File](files: Mapping[File, Size]) -> list[File]:
     """Returns the data files that have to be written anew next; none if all are in a bearable shape."""
     return _smallest(files) or _most_worn(files, _DELETED_SHARE_MAX)
 
 
-def spare_data_merge(files: Mapping[File, Size]) -> list[File]:
+def spare_data_merge[File](files: Mapping[File, Size]) -> list[File]:
     """Returns a large data file whose readers would gain if it were written anew."""
     cheap = {name: it for name, it in files.items() if it.is_full and it.bytes <= it.dead * _UPLOAD_BYTES_PER_DELETE}
     return _most_worn(cheap, _DELETED_SHARE_GOOD)
 
 
-def next_delete_merge(files: Mapping[File, Size]) -> list[File]:
+def next_delete_merge[File](files: Mapping[File, Size]) -> list[File]:
     """The same for delete files. A row of theirs is dead once its data file has been replaced."""
     return _smallest(files)
 
 
-def _most_worn(files: Mapping[File, Size], share: float) -> list[File]:
+def _most_worn[File](files: Mapping[File, Size], share: float) -> list[File]:
     worn = [name for name, size in files.items() if size.dead > size.rows * share]
     return sorted(worn, key=lambda name: files[name].dead / files[name].rows)[-1:]
 
 
-def _smallest(files: Mapping[File, Size]) -> list[File]:
+def _smallest[File](files: Mapping[File, Size]) -> list[File]:
     """A file is merged only with a good part of its size, so each row is written a logarithmic number of times."""
     live = {name: size.rows - size.dead for name, size in files.items() if not size.is_full}
     if len(live) <= _SMALL_FILES_MAX:

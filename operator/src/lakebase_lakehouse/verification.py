@@ -106,7 +106,7 @@ def _checksum(parts: Iterable[Sequence[Sequence[object]]]) -> Checksum:
 # --- From PostgreSQL's text to what `plain_type` makes of the lake's value ------------------------------------------------------
 
 
-def _parser(column: Column, money_digits: int) -> Callable[["pa.Array[Any]"], Sequence[object]]:
+def _parser(column: Column, money_digits: int) -> Callable[[pa.Array[Any]], Sequence[object]]:
     kind = column.mapped.arrow
     if not column.is_list and (pa.types.is_integer(kind) or pa.types.is_floating(kind) or kind == pa.string()):
         return lambda texts: _values(texts, kind)

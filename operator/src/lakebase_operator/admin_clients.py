@@ -9,7 +9,6 @@ import asyncio
 import ssl
 from asyncio.sslproto import SSLProtocol
 from dataclasses import asdict
-from typing import TypeVar
 from urllib.parse import quote, urlencode
 
 import aiohttp
@@ -68,9 +67,6 @@ _ANSWER_BYTES_MAX = 1 << 20
 # Room for three topics of 20,000 notes. The operator runs one search in a history at a time.
 _HISTORY_BYTES_MAX = 16 << 20
 
-T = TypeVar("T", bound=BaseModel)
-Report = TypeVar("Report")
-
 
 class AdminClient:
     """Base class of the clients for one member's admin port."""
@@ -95,7 +91,7 @@ class AdminClient:
         if self._session is not None:
             await self._session.close()
 
-    async def _call(
+    async def _call[T: BaseModel](
         self,
         method: str,
         path: str,
@@ -311,7 +307,7 @@ class ComputeAgent(AdminClient):
 class Reporting(AdminClient):
     """The admin port of a member whose role's record names a `report`."""
 
-    async def status(self, kind: type[Report]) -> Report:
+    async def status[Report](self, kind: type[Report]) -> Report:
         """`GET /v1/status`. Raises: CallFailed."""
         return (await self._call("GET", "/v1/status", RootModel[kind])).root
 

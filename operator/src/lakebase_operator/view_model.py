@@ -6,7 +6,6 @@ types are shown; identities, addresses and object storage are left out.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, Origin, RestoreKind, RestoreRecord
@@ -38,8 +37,6 @@ from lakebase_operator.plan.reports import (
 from lakebase_operator.resources.compute import SPARE
 from lakebase_operator.resources.roles import ROLES, StatusReport
 from lakebase_operator.resources.site import Role
-
-Report = TypeVar("Report")
 
 ALARMS = frozenset({"Degraded", "Fenced", "Paused", "Progressing"})
 """Condition types for which True means a problem."""
@@ -608,7 +605,7 @@ def _proxy(row: Member, last: LastReport[ProxyReport]) -> Member:
     return replace(row, state=f"{pooler.state.value}, {pooler.clients} connected", note=pooler.problem or row.note)
 
 
-def _silence(last: LastReport[Report]) -> str:
+def _silence[Report](last: LastReport[Report]) -> str:
     """Describes a member's silence. Only failed polls count, so a freshly started operator reports no member as silent."""
     if last.now is not None:
         return ""

@@ -75,7 +75,7 @@ class Self:
 
     text: str
 
-    def find(self, pattern: str) -> "Self":
+    def find(self, pattern: str) -> Self:
         """Returns the first match of a pattern."""
         found = re.search(pattern, self.text)
         return Self(found[0] if found else "")

@@ -81,7 +81,7 @@ class Scene:
     def request(self, request: Request) -> None:
         self.observed = replace(self.observed, request=request)
 
-    def run(self, after_ms: int = 0) -> "Scene":
+    def run(self, after_ms: int = 0) -> Scene:
         """Lets time pass, and then runs enough rounds for a due job to start."""
         self.observed = replace(self.observed, now_ms=self.observed.now_ms + after_ms)
         for _ in range(6):
@@ -93,7 +93,7 @@ class Scene:
             self.events += [event.reason for event in decided.events]
         return self
 
-    def end(self, name: str, state: JobState, message: str) -> "Scene":
+    def end(self, name: str, state: JobState, message: str) -> Scene:
         self.jobs[name] = replace(
             self.jobs[name],
             state=state,
@@ -103,7 +103,7 @@ class Scene:
         )
         return self.run(1)
 
-    def succeed(self, name: str, lsn: str = "FF/0", **report: object) -> "Scene":
+    def succeed(self, name: str, lsn: str = "FF/0", **report: object) -> Scene:
         sizes = dict.fromkeys(("copied_bytes", "kept", "relations", "layers", "took_ms"), 1) | {"bytes": 2}
         return self.end(
             name, JobState.SUCCEEDED, json.dumps({"number": 7, "newest_commit": NEWEST, "lsn": lsn, **sizes, **report})

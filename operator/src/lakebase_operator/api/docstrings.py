@@ -25,7 +25,7 @@ def field_docstrings(model: type[BaseModel]) -> dict[str, str]:
 def _of_classes(module: ModuleType) -> dict[str, dict[str, str]]:
     try:
         source = inspect.getsource(module)
-    except (OSError, TypeError):  # A built-in module has no source.
+    except OSError, TypeError:  # A built-in module has no source.
         return {}
     return {node.name: _of_class(node) for node in ast.parse(source).body if isinstance(node, ast.ClassDef)}
 

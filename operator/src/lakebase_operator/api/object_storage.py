@@ -111,7 +111,7 @@ class ObjectStorage(Model):
         check_kms_key(self.url, self.kms_key)
         return self
 
-    def contains(self, other: "ObjectStorage") -> bool:
+    def contains(self, other: ObjectStorage) -> bool:
         """Whether the other location is this one, or lies within it."""
         is_same_store = self.url.startswith("file:") or self.endpoint.rstrip("/") == other.endpoint.rstrip("/")
         return is_same_store and f"{other.url}/".startswith(f"{self.url.rstrip('/')}/")

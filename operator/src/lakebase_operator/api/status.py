@@ -285,7 +285,7 @@ class FailoverState(OperatorModel):
     """A person has allowed the change to go on although the log ends below a reported commit."""
 
     @property
-    def topic(self) -> "Topic":
+    def topic(self) -> Topic:
         """What people call this change: a first start and a wake are no failovers to them."""
         return Topic.START if self.cause in (FailoverCause.BOOTSTRAP, FailoverCause.WAKE) else Topic.FAILOVER
 
@@ -342,7 +342,7 @@ class Condition(OperatorModel):
 
     @staticmethod
     @lru_cache(maxsize=1024)  # Each plan makes the same ones, and two statuses compare faster if they share them.
-    def of(kind: str, is_true: bool, reason: str, message: str = "") -> "Condition":
+    def of(kind: str, is_true: bool, reason: str, message: str = "") -> Condition:
         """Returns the condition of this type."""
         return Condition(type=kind, status=str(is_true), reason=reason, message=message)
 

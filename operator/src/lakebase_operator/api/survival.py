@@ -15,7 +15,7 @@ class Survives(StrEnum):
     NODE = "Node"
     ZONE = "Zone"
 
-    def covers(self, other: "Survives") -> bool:
+    def covers(self, other: Survives) -> bool:
         """Whether this is at least as much as `other`."""
         return list(Survives).index(self) >= list(Survives).index(other)
 

@@ -36,7 +36,7 @@ class Verb(click.Command):
         *,
         exclusive: Sequence[str] = (),
         needs: str = "",
-        forms: Sequence["Verb"] = (),
+        forms: Sequence[Verb] = (),
         epilog: str | None = None,
     ) -> None:
         """functions: the first is called with the others and the parameters. exclusive: sets of options that exclude each other.

@@ -139,7 +139,7 @@ class Target(Protocol):
     events: str
     """Where a person finds the operator's events."""
 
-    def named(self, name: str) -> "Target":
+    def named(self, name: str) -> Target:
         """Returns the target for this one's lakebase, or for one of its branches."""
         ...
 

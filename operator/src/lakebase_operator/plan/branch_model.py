@@ -58,7 +58,7 @@ class DeclaredBranch:
     """False once the branch sleeps without page servers, or has ended."""
 
     @staticmethod
-    def of(branch: Branch, created_ms: int) -> "DeclaredBranch":
+    def of(branch: Branch, created_ms: int) -> DeclaredBranch:
         """created_ms: when the manifest was first stored, as Unix time in milliseconds.
 
         The UUID is `spec.id`, or else that in the stored status, or else `metadata.uid`, which must be a UUID.

@@ -477,7 +477,7 @@ class Observed:
     """The last list that a page server answered with; None in a branch, and in a lakebase that has no list."""
     successor_description: ClusterDescription | None = None
     """The description of the state that a restore or an undo is starting."""
-    outcomes: tuple["Applied", ...] = ()
+    outcomes: tuple[Applied, ...] = ()
     """The outcomes of this operator's steps since its last observation."""
     fresh_ids: tuple[str, ...] = ()
     """At least 32 unused UUIDs."""

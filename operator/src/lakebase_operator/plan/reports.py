@@ -3,18 +3,15 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Generic, TypeVar
 
 from lakebase_operator.api.call_problem import CallProblem
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.quantities import NO_LSN, Lsn
 from lakebase_operator.api.status import Configuration, Identity, ShardGrant
 
-Report = TypeVar("Report")
-
 
 @dataclass(frozen=True)
-class LastReport(Generic[Report]):
+class LastReport[Report]:
     """A member's most recent status report, and how long the member has been silent since."""
 
     report: Report | None = None
@@ -115,7 +112,7 @@ class ShardRange:
     end: int
 
     @staticmethod
-    def of(grant: ShardGrant) -> "ShardRange":
+    def of(grant: ShardGrant) -> ShardRange:
         """The shard of a grant, without its owner."""
         return ShardRange(grant.shard, grant.begin, grant.end)
 

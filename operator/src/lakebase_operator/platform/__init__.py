@@ -4,8 +4,6 @@
 exist. The guarantees that the planner relies on are in `plan/model.py`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from lakebase_operator.api.call_problem import CallProblem

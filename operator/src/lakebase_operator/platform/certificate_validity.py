@@ -25,7 +25,7 @@ def hosts_in(certificate: str) -> set[str]:
     return {str(name.value) for names in extensions if isinstance(names, SubjectAlternativeName) for name in names}
 
 
-def parse(certificate: str) -> "Certificate":
+def parse(certificate: str) -> Certificate:
     """Returns the first certificate in a PEM file. Raises: ValueError if there is none, or it is damaged."""
     from cryptography import x509
 

@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Container
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from lakebase_operator.admin_clients import (
     AdminClient,
@@ -19,7 +19,6 @@ from lakebase_operator.platform.admin_access import AdminAddress, Credentials
 from lakebase_operator.resources.roles import ROLES, StatusReport
 from lakebase_operator.resources.site import Role
 
-AnyClient = TypeVar("AnyClient", bound=AdminClient)
 _KINDS = {
     Role.SAFEKEEPER: Safekeeper,
     Role.PAGE_SERVER: PageServer,
@@ -53,7 +52,7 @@ class AddressBook(Protocol):
 class Clients:
     """The admin clients of one lakebase."""
 
-    def __init__(self, address_book: AddressBook, shared: "Clients | None" = None) -> None:
+    def __init__(self, address_book: AddressBook, shared: Clients | None = None) -> None:
         """shared: has the clients of the safekeepers and the proxy, if those are another owner's."""
         self._shared = shared
         self.address_book = address_book
@@ -109,7 +108,7 @@ class Clients:
         if self._closing:
             await asyncio.wait(self._closing)
 
-    def _client(self, name: str, role: Role, kind: type[AnyClient]) -> AnyClient:
+    def _client[AnyClient: AdminClient](self, name: str, role: Role, kind: type[AnyClient]) -> AnyClient:
         credentials = self._current()
         address = self.address_book.admin(name, role)
         known = self._clients.get(name)

@@ -117,7 +117,7 @@ def _answers(paths: dict[str, str], read: Read) -> dict[str, str]:
     def ask(member: str) -> None:
         try:
             answers[member] = read(member, paths[member])
-        except (CommandFailed, CallFailed):
+        except CommandFailed, CallFailed:
             # The conditions report a silent member, and a user of Kubernetes may lack the right to ask.
             answers[member] = ""
 

@@ -9,7 +9,6 @@ import uuid
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Generic, TypeVar
 
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared
@@ -36,8 +35,6 @@ from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import PROXY_ROLES, Role, Site
 from lakebase_operator.tasks import Background
 
-Report = TypeVar("Report")
-
 # How long an observation waits for responsive members, and for silent ones, which would otherwise slow every round.
 _ANSWER_SECONDS = 0.5
 _SILENT_SECONDS = 0.05
@@ -61,7 +58,7 @@ of a branch, or an empty text for the main one.
 _NO_ANSWER: Description = (StoreAnswer.UNKNOWN, None, None)
 
 
-class _RolePolls(Generic[Report]):
+class _RolePolls[Report]:
     """The polls of all members of one role."""
 
     def __init__(self, ask: Callable[[str], Awaitable[Report]]) -> None:

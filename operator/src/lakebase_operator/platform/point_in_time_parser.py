@@ -158,7 +158,7 @@ def _zone(found: re.Match[str], local: tzinfo | None) -> tzinfo | None:
     for spelling in (name, name.title()):
         try:
             return ZoneInfo(spelling)
-        except (ZoneInfoNotFoundError, ValueError, OSError):
+        except ZoneInfoNotFoundError, ValueError, OSError:
             continue
     raise ValueError(f"this machine knows no zone {name}: write an offset, as in +01:00")
 

@@ -8,19 +8,16 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Generic, TypeVar
 
 from lakebase_operator.plan.reports import CallProblem, LastReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.tasks import Background
 
-Report = TypeVar("Report")
-
 # The most silence added between two observations: during a longer gap the operator was frozen, and sent no requests.
 _PAUSE_SECONDS_MAX = 0.5
 
 
-class Poll(Background, Generic[Report]):
+class Poll[Report](Background):
     """The polling state of one member or endpoint."""
 
     def __init__(self, ask: Callable[[], Awaitable[Report]]) -> None:

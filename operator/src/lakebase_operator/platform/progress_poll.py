@@ -107,7 +107,7 @@ async def layer_loads(address: str) -> int | None:
         ):
             while len(text) < _METRICS_BYTES_MAX and (piece := await response.content.readany()):
                 text += piece
-    except (TimeoutError, aiohttp.ClientError):
+    except TimeoutError, aiohttp.ClientError:
         return None
     found = _LOADS.search(text)
     return int(found[1]) if found else None

@@ -48,7 +48,7 @@ class SortOrder(Background):
         try:
             where = self._where(primary)
             found = await asyncio.to_thread(sorted_otherwise, lambda database, query: ask(where, database, query))
-        except (CallFailed, DeclarationFailed):
+        except CallFailed, DeclarationFailed:
             # The primary is gone or busy. The check repeats in a minute, or after the next election.
             return
         self._affected = found

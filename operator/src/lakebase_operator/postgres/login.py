@@ -20,7 +20,7 @@ class Login:
     password: str
     dbname: str
 
-    def at(self, port: int) -> "Login":
+    def at(self, port: int) -> Login:
         """Returns the same login at another port."""
         return replace(self, port=port)
 

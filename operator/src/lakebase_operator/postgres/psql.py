@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Self, TypeVar
+from typing import Self
 
 from psycopg.conninfo import make_conninfo
 from pydantic import TypeAdapter
@@ -23,8 +23,6 @@ from pydantic import TypeAdapter
 from lakebase_operator.postgres.settings import ROLE_SETTINGS, SAME_TEXT, SUPERUSER_SETTINGS, as_options
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
-
-Row = TypeVar("Row")
 
 # The subscription would not find this user's password file.
 WITH_PASSWORD = "IFS= read -r PGPASSWORD; export PGPASSWORD PGPASSFILE=/dev/null/none PGCONNECT_TIMEOUT=15"
@@ -91,7 +89,7 @@ class Database:
     """Without the password."""
     password: str = field(default="", repr=False)
 
-    def named(self, name: str) -> "Database":
+    def named(self, name: str) -> Database:
         """Returns another database of the same server."""
         return replace(self, conninfo=make_conninfo(self.conninfo, dbname=name))
 
@@ -146,7 +144,7 @@ class Session:
         """Runs DDL whose names are all qualified. The event triggers that it fires find the settings of an ordinary session."""
         self.run(f"RESET search_path; RESET row_security; {statements};\n{SETTINGS}")
 
-    def rows(self, kind: type[Row], query: str) -> list[Row]:
+    def rows[Row](self, kind: type[Row], query: str) -> list[Row]:
         """Returns a query's rows as dataclasses, whose fields are its columns."""
         (text,) = self.run(f"SELECT coalesce(jsonb_agg(found), '[]') FROM ({query}) AS found")
         return list(map(TypeAdapter(kind).validate_python, json.loads(text)))

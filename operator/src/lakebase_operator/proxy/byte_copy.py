@@ -41,9 +41,7 @@ class Relays:
         self.copied_bytes = 0
         self._probes: dict[Target, tuple[float, asyncio.Task[bool]]] = {}
 
-    def open(
-        self, client: socket.socket, _: str, earlier: bytes, target: Target, changed: Callable[[], None]
-    ) -> "Relay":
+    def open(self, client: socket.socket, _: str, earlier: bytes, target: Target, changed: Callable[[], None]) -> Relay:
         """An `OpenPassage`."""
         now = time.monotonic()
         self._probes = {known: probe for known, probe in self._probes.items() if now < probe[0] + _PROBE_SECONDS}
@@ -184,7 +182,7 @@ class _Pump:
             self._unsent = self._unsent[self._sink.send(self._unsent) :]
         except BlockingIOError:
             pass
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self.stop()
             self._ended()
             return

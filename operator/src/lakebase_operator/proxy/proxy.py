@@ -84,7 +84,7 @@ class _Server:
 
     target: Target
     # Clients that were offered to this server, or accepted by it.
-    clients: "set[_Client]" = field(default_factory=lambda: set[_Client]())
+    clients: set[_Client] = field(default_factory=lambda: set[_Client]())
     taken_at: float = 0.0
     # After a refusal: when a single client may try again. Reset to 0, which admits all clients, once one is accepted.
     try_at: float = 0.0
@@ -238,7 +238,7 @@ class Proxy:
         for _ in range(_ACCEPTS_MAX):
             try:
                 connection, (host, number, *_) = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):

@@ -64,7 +64,7 @@ class Manifest:
     unsized_config: str = ""
     """For a compute with settings that are derived from its memory: the configuration file without them."""
 
-    def unsized(self) -> "Manifest":
+    def unsized(self) -> Manifest:
         """Returns the manifest for a pod that has other memory than declared."""
         if not self.unsized_config:
             return self

@@ -2,16 +2,13 @@
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import ParamSpec, TypeVar, cast
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import cast
 
 _MEMBERS_MAX = 1024
 _CLEARERS: list[Callable[[], None]] = []
 
 
-def cached_for_each_member(render: Callable[P, T]) -> Callable[P, T]:
+def cached_for_each_member[**P, T](render: Callable[P, T]) -> Callable[P, T]:
     """Returns `render` with a cache. Its arguments must be hashable."""
     cached = lru_cache(maxsize=_MEMBERS_MAX)(render)
     _CLEARERS.append(cached.cache_clear)

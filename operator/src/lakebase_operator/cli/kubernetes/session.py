@@ -4,15 +4,12 @@ import asyncio
 from collections.abc import Coroutine, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.kubeconfig import NoApiServer, find_access
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.user_messages import CommandFailed
-
-Result = TypeVar("Result")
 
 _POLL_SECONDS = 0.1
 
@@ -28,7 +25,7 @@ class Session:
     namespace_option: str
     """` -n NAMESPACE` if the person has named one: the commands that messages suggest need it, too."""
 
-    def wait(self, call: Coroutine[object, object, Result]) -> Result:
+    def wait[Result](self, call: Coroutine[object, object, Result]) -> Result:
         """Runs a call to its end."""
         return self.runner.run(call)
 

@@ -115,7 +115,7 @@ class LocalBranches:
             return None
         try:
             stored, written = read_branch(own), read_status(own)
-        except (FileDamaged, StatusUnreadable):
+        except FileDamaged, StatusUnreadable:
             self._uids.pop(name, None)
             return FoundBranch(self.lakebase, 0, None) if own.home.exists() else None
         meta = stored.manifest.metadata

@@ -79,5 +79,5 @@ def _ask(directory: Directory, question: Question) -> Answer | None:
                 lines.readline(1)
                 connection.settimeout(ANSWER_SECONDS)
                 return Answer(**json.loads(lines.readline(_ANSWER_BYTES_MAX)))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None

@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, closing, contextmanager
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.backup import Backup
@@ -51,7 +51,6 @@ _POLL_SECONDS = 0.03
 _METRICS_SECONDS = 10
 _WAKE_SECONDS = 40
 """Longer than a proxy holds a client."""
-_Manifest = TypeVar("_Manifest", LakebaseCluster, Branch)
 
 
 def with_target(
@@ -112,7 +111,7 @@ class LocalTarget(Target):
         return declare(self._directory, _changed(state_files.read_manifest(self._directory), fenced=is_fenced))
 
     def declare_shards(self, count: int) -> int:
-        def resharded(manifest: _Manifest) -> _Manifest:
+        def resharded[Manifest: (LakebaseCluster, Branch)](manifest: Manifest) -> Manifest:
             return _changed(manifest, page_servers=manifest.spec.page_servers.model_copy(update={"shards": count}))
 
         if not self._directory.branch:
@@ -265,5 +264,5 @@ def _backup(summary: dict[str, object]) -> LastBackup:
     return LastBackup.model_validate(known | {"at_ms": int(created.timestamp() * 1000)})
 
 
-def _changed(manifest: _Manifest, **fields: object) -> _Manifest:
+def _changed[Manifest: (LakebaseCluster, Branch)](manifest: Manifest, **fields: object) -> Manifest:
     return manifest.model_copy(update={"spec": manifest.spec.model_copy(update=fields)})

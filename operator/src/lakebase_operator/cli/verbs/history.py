@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TypeVar, cast
+from typing import cast
 
 from lakebase_operator.api.point_in_time import Moment, Time, parse_moment
 from lakebase_operator.api.status import ClusterStatus
@@ -16,8 +16,6 @@ from lakebase_operator.platform.history.servers import Connect, Servers
 from lakebase_operator.platform.history.transaction_text import LARGE_ROWS
 from lakebase_operator.platform.history.xid_and_restore_point import before_transaction, restore_point
 from lakebase_operator.user_messages import CommandFailed
-
-Found = TypeVar("Found")
 
 
 @dataclass(frozen=True)
@@ -122,7 +120,7 @@ def refuse_left_time(status: ClusterStatus, moment: str) -> None:
         raise CommandFailed(f"--at: {why}")
 
 
-def search(connect: Connect, ask: Callable[[Servers], Awaitable[Found]]) -> Found:
+def search[Found](connect: Connect, ask: Callable[[Servers], Awaitable[Found]]) -> Found:
     """Returns what `ask` finds on the page servers. Raises: CommandFailed."""
     connection = connect()
 

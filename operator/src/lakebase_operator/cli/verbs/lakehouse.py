@@ -1,7 +1,6 @@
 """`lakehouse`: shows the mirrored tables, waits for them, and has both sides compared. The mirror does the work."""
 
 import math
-from typing import TypeVar
 
 from pydantic import TypeAdapter
 
@@ -9,8 +8,6 @@ from lakebase_operator.api.lakehouse import MirrorReport, TableReport, TableStat
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.user_messages import CommandFailed
-
-Answer = TypeVar("Answer")
 
 _TABLES, _VERDICTS = TypeAdapter(list[TableReport]), TypeAdapter(list[Verdict])
 _SYNCED = TypeAdapter[list[TableReport] | None](list[TableReport] | None)
@@ -115,7 +112,7 @@ def _end_of_log(target: Target, person: Person, deadline: float) -> int:
             person.pause()
 
 
-def _ask(target: Target, person: Person, call: str, answer: TypeAdapter[Answer], deadline: float) -> Answer:
+def _ask[Answer](target: Target, person: Person, call: str, answer: TypeAdapter[Answer], deadline: float) -> Answer:
     """Waits for a mirror that is starting."""
     method, path = call.split()
     while True:

@@ -236,7 +236,7 @@ def _logins(lakebase: Target, state: StandbyStatus) -> Iterator[str]:
         yield state.login_problem
     try:
         lakebase.login()
-    except (CommandFailed, NoPassword):
+    except CommandFailed, NoPassword:
         yield "the application's user will get a new password, since the source's was not copied here"
     spec = lakebase.accepted_spec()
     if spec.certificate_authority is None:

@@ -5,7 +5,7 @@ A recipe derives steps from the *stored* status only. What this plan grants is a
 
 from collections.abc import Callable
 from enum import Flag, auto
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Concatenate
 
 from lakebase_operator.api.branch_status import FirstError
 from lakebase_operator.api.cluster import Declared
@@ -22,14 +22,10 @@ MESSAGE_CHARACTERS = 300
 REASON_CHARACTERS = 600
 """The longer limit for errors that end with advice on what to do, as PostgreSQL's do."""
 
-_Report = TypeVar("_Report")
-_Step = TypeVar("_Step", bound=Step)
-_Fields = ParamSpec("_Fields")
 
-
-def _takes_fields_of(
-    _: Callable[_Fields, object],
-) -> Callable[[Callable[..., None]], Callable[Concatenate["Draft", _Fields], None]]:
+def _takes_fields_of[**Fields](
+    _: Callable[Fields, object],
+) -> Callable[[Callable[..., None]], Callable[Concatenate[Draft, Fields], None]]:
     """Gives a method the keywords of a model's constructor, so that the type checker sees a wrong name or type."""
     return lambda method: method
 
@@ -143,7 +139,7 @@ class Draft:
         """A page server's last report, which is empty if it was never asked."""
         return self.observed.page_servers.get(name) or LastReport()
 
-    def report_of(self, name: str, kind: type[_Report], silent_ms_max: int) -> _Report | None:
+    def report_of[Report](self, name: str, kind: type[Report], silent_ms_max: int) -> Report | None:
         """The last of `Observed.reports` from a member's running process; None if that has been silent for this long."""
         last, member = self.observed.reports.get(name), self.observed.members.get(name)
         if last is None or member is None or not member.running or last.age_ms > member.running_ms:
@@ -198,7 +194,7 @@ class Draft:
         """Adds an event. Call it together with the status change that keeps later plans from repeating the event."""
         self.events.append(Event(reason, message, warning))
 
-    def outcomes(self, kind: type[_Step]) -> list[tuple[_Step, Outcome]]:
+    def outcomes[AnyStep: Step](self, kind: type[AnyStep]) -> list[tuple[AnyStep, Outcome]]:
         """The steps of this kind since the last observation, with their outcomes."""
         return [(it.step, it.outcome) for it in self.observed.outcomes if isinstance(it.step, kind)]
 

@@ -6,7 +6,6 @@ not know that there are several. Read next: `restore/phases.py`.
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from lakebase_operator.api.status import Grants
 from lakebase_operator.naming import page_server
@@ -21,7 +20,6 @@ from lakebase_operator.plan.model import (
 )
 from lakebase_operator.resources.site import Role
 
-Value = TypeVar("Value")
 _OF_ONE_STATE = (Role.COMPUTE, Role.PAGE_SERVER)
 
 
@@ -81,7 +79,7 @@ def successor_view(observed: Observed, successor: Grants) -> Observed:
 
 
 def _only(observed: Observed, is_wanted: Callable[[str], bool]) -> Observed:
-    def wanted(by_name: Mapping[str, Value]) -> dict[str, Value]:
+    def wanted[Value](by_name: Mapping[str, Value]) -> dict[str, Value]:
         return {name: value for name, value in by_name.items() if is_wanted(name)}
 
     return replace(

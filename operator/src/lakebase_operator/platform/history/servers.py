@@ -5,7 +5,7 @@ import json
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from enum import IntEnum
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, ValidationError
 
@@ -45,9 +45,6 @@ class Reply(BaseModel):
     """A reply, or a part of one. Its schema is built on first use, since most commands never ask."""
 
     model_config = ConfigDict(frozen=True, defer_build=True)
-
-
-AnyReply = TypeVar("AnyReply", bound=Reply)
 
 
 class Extent(Reply):
@@ -152,7 +149,7 @@ class Servers:
             ends |= (await self.ask(self.first, _Ends, ask="ends", xids=xids[at : at + _XIDS_PER_QUESTION])).ends
         return ends
 
-    async def ask(self, name: str, kind: type[AnyReply], **question: object) -> AnyReply:
+    async def ask[AnyReply: Reply](self, name: str, kind: type[AnyReply], **question: object) -> AnyReply:
         """Returns the reply of one page server."""
         key = json.dumps(question)
         if (name, key) not in self._replies:

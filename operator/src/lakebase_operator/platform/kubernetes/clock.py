@@ -22,7 +22,7 @@ class Clock:
         """Adjusts the offset to an answer's `Date` header, if valid. asked_at: the local time before the request."""
         try:
             server_time = parsedate_to_datetime(date).replace(tzinfo=UTC)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return
         # The header was written between the request and now, which bounds the offset. An offset within the bounds stays.
         least, most = asked_at - server_time - _TRUNCATED, datetime.now(UTC) - server_time

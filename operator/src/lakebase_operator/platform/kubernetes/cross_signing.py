@@ -63,7 +63,7 @@ class Signer:
             # A short timeout, because this runs within a round and must not delay a failover.
             async with asyncio.timeout(_ANSWER_SECONDS):
                 found = await self._api.get("Secret", self._namespace, secret)
-        except (ApiFailed, TimeoutError):
+        except ApiFailed, TimeoutError:
             # The Secret cannot be read now: keep the signer's last known state.
             if self.seen is None:
                 self._refresh_at = time.monotonic() + _FIRST_POLL_SECONDS

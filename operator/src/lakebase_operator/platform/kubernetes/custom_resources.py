@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -31,8 +31,6 @@ that did not fit would block every failover.
 _MISTAKE_CHARACTERS = 300
 OVER = ("Expired", "Refused")
 """The phases of a Branch that has no data and no members."""
-
-_Manifest = TypeVar("_Manifest", LakebaseCluster, Branch)
 
 
 @dataclass(frozen=True)
@@ -123,28 +121,28 @@ def _as_written(found: Object) -> Object:
     return {"apiVersion": found["apiVersion"], "kind": found["kind"], "metadata": kept, "spec": found["spec"]}
 
 
-class _LastParse(Generic[_Manifest]):
+class _LastParse[Manifest: (LakebaseCluster, Branch)]:
     """Parses a manifest only if it has changed: that would be a fifteenth of each round."""
 
-    def __init__(self, parse: Callable[[Object, bool], _Manifest]) -> None:
+    def __init__(self, parse: Callable[[Object, bool], Manifest]) -> None:
         self._parse = parse
-        self._last: tuple[object, _Manifest] | None = None
+        self._last: tuple[object, Manifest] | None = None
 
-    def __call__(self, found: Object, is_accepted: bool) -> _Manifest:
+    def __call__(self, found: Object, is_accepted: bool) -> Manifest:
         asked = _as_written(found), is_accepted
         if self._last is None or self._last[0] != asked:
             self._last = asked, self._parse(found, is_accepted)
         return self._last[1]
 
 
-class _Accepted(Generic[_Manifest]):
+class _Accepted[Manifest: (LakebaseCluster, Branch)]:
     """The last valid manifest. The API server misses some mistakes, and an invalid edit must not block failovers."""
 
-    def __init__(self, record: Callable[[Event], None], parse: Callable[[Object, bool], _Manifest]) -> None:
+    def __init__(self, record: Callable[[Event], None], parse: Callable[[Object, bool], Manifest]) -> None:
         """record: records an event; called once for each new mistake. parse: `read_manifest` or `read_branch`."""
         self._record = record
         self._parse = parse
-        self._manifest: _Manifest | None = None
+        self._manifest: Manifest | None = None
         self.accepted_spec: Object | None = None
         """The accepted spec, stored in the status for the next operator. None if there is none or it is too large."""
         self.mistake = ""
@@ -157,7 +155,7 @@ class _Accepted(Generic[_Manifest]):
         """Whether any manifest has been accepted; without one, nothing is planned."""
         return self._manifest is not None
 
-    def _in_force(self, found: Object) -> _Manifest:
+    def _in_force(self, found: Object) -> Manifest:
         """Returns the current manifest if valid, else the last accepted one. Raises: ManifestError if there is neither."""
         try:
             manifest = self._accept(found)
@@ -173,13 +171,13 @@ class _Accepted(Generic[_Manifest]):
         self.mistake, self.refused_generation = "", 0
         return manifest
 
-    def _accept(self, found: Object, *, is_accepted: bool = False) -> _Manifest:
+    def _accept(self, found: Object, *, is_accepted: bool = False) -> Manifest:
         """Parses a manifest and makes it the accepted one. Raises: ManifestError."""
         manifest, spec = self._parse(found, is_accepted), cast("Object", found["spec"])
         self._manifest, self.accepted_spec = manifest, spec if len(json.dumps(spec)) <= _SPEC_BYTES_MAX else None
         return manifest
 
-    def _restore(self, found: Object) -> _Manifest | None:
+    def _restore(self, found: Object) -> Manifest | None:
         """Restores the accepted manifest that a previous operator stored in the status; None if there is no usable one."""
         # Report the manifest's mistake first: clearing an unreadable status before fixing it would lose the accepted spec.
         with suppress(StatusUnreadable, ManifestError):

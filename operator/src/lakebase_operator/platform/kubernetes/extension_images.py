@@ -161,6 +161,6 @@ def _noted(found: Object) -> tuple[str, Images]:
     major, _, images = annotations(found).get(naming.ANNOTATION_EXTENSIONS, " {}").partition(" ")
     try:
         return major, {str(key): str(image) for key, image in json.loads(images).items()}
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         # A person has edited the annotation. The status still has the images.
         return "", {}

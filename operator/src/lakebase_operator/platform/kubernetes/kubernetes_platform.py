@@ -54,7 +54,7 @@ class KubernetesPlatform:
         settings: Settings,
         declared: AcceptedManifest | AcceptedBranch,
         family: Family,
-        host: "KubernetesPlatform | None" = None,
+        host: KubernetesPlatform | None = None,
         turns: Turns | None = None,
     ) -> None:
         """found: the LakebaseCluster or the Branch; host: the platform of a Branch's lakebase; turns: the operator's."""

@@ -169,7 +169,7 @@ async def _accepts(address: str) -> bool:
     try:
         async with asyncio.timeout(_CONNECT_SECONDS):
             _, writer = await asyncio.open_connection(host, int(port))
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     writer.close()
     return True

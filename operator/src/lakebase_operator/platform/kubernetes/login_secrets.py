@@ -132,7 +132,7 @@ class Logins:
                 stored = await self._read(name, user, database)
         except CallRefused:
             is_whole = False
-        except (ApiFailed, TimeoutError):
+        except ApiFailed, TimeoutError:
             # The Secret cannot be read now: keep the last result, and let the next round read it again.
             return is_whole
         else:

@@ -36,7 +36,7 @@ class Parts:
     """The parts of one lakebase or branch."""
 
     def __init__(
-        self, writer: ObjectWriter, settings: Settings, accepted: dict[Role, Template], host: "Parts | None"
+        self, writer: ObjectWriter, settings: Settings, accepted: dict[Role, Template], host: Parts | None
     ) -> None:
         """accepted: see `PreviousSpec.templates`; host: the parts of a Branch's lakebase."""
         api, objects, owner = writer.api, writer.objects, writer.owner

@@ -56,7 +56,7 @@ class ClusterReconciler:
         share: TimeShare,
         family: Family,
         turns: Turns,
-        host: "ClusterReconciler | None" = None,
+        host: ClusterReconciler | None = None,
     ) -> None:
         """found: the LakebaseCluster or the Branch; host: the reconciler of a Branch's lakebase."""
         self.family = family

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_network
-from typing import Self, TypeVar
+from typing import Self
 
 from cryptography import x509
 from cryptography.exceptions import InternalError, UnsupportedAlgorithm
@@ -20,7 +20,6 @@ from lakebase_operator.api.hostnames import is_address
 from lakebase_operator.platform.certificate_validity import parse
 from lakebase_operator.resources.member_manifest import digest
 
-_Value = TypeVar("_Value", bound=x509.ExtensionType)
 _Key = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
 
 _CERTIFICATE = re.compile("-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
@@ -153,7 +152,7 @@ def _key_id(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
     return own or x509.SubjectKeyIdentifier.from_public_key(certificate.public_key())
 
 
-def _extension(certificate: x509.Certificate, kind: type[_Value]) -> _Value | None:
+def _extension[Value: x509.ExtensionType](certificate: x509.Certificate, kind: type[Value]) -> Value | None:
     return next((it.value for it in certificate.extensions if isinstance(it.value, kind)), None)
 
 

@@ -41,7 +41,7 @@ class AddedExtensions:
     root: Path
 
     @classmethod
-    def find(cls, known: str = "") -> "AddedExtensions":
+    def find(cls, known: str = "") -> AddedExtensions:
         """Returns the directory that the variable names, else the one that a lakebase has used, else the user's own."""
         if named := os.environ.get(VARIABLE) or known:
             return cls(Path(named).resolve())

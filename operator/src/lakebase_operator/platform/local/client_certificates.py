@@ -32,7 +32,7 @@ class ClientCertificates:
         """Returns `Certificates.clients`."""
         try:
             matches = [it for path in self._directory.iterdir() if (it := self._pattern.fullmatch(path.name))]
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             # Another user than the lakebase's may ask for the status.
             return {}
         places = {match[1]: self._directory / match[0] for match in matches}

@@ -117,7 +117,7 @@ class Directory:
     """The directory of one lakebase, as the lakebase itself or one of its branches uses it."""
 
     @classmethod
-    def named(cls, path: Path) -> "Directory":
+    def named(cls, path: Path) -> Directory:
         """Returns the directory at `path`. If it has several paths (a bind mount), uses the one that its processes were started
         with.
 
@@ -128,7 +128,7 @@ class Directory:
         # Unlike Path.exists, os.access does not raise when permission is denied.
         return cls(before) if os.access(before, os.F_OK) and before.samefile(path) else found
 
-    def __init__(self, root: Path, branch: str = "", host: "Directory | None" = None) -> None:
+    def __init__(self, root: Path, branch: str = "", host: Directory | None = None) -> None:
         """branch and host: for `of_branch`."""
         self.host: Directory = host or self
         self.branch = branch
@@ -158,7 +158,7 @@ class Directory:
         self.listener = self.home / self.supervisor.listener.name if branch else self.supervisor.listener
 
     @cached_property
-    def targets(self) -> "TargetFiles":
+    def targets(self) -> TargetFiles:
         """The files of the local proxy, which is imported late: `dsn` and the supervisor start faster without it."""
         from lakebase_operator.platform.local.local_proxy import TargetFiles
 
@@ -169,7 +169,7 @@ class Directory:
         """The address on which the lakebase and its branches listen. Raises: FileDamaged."""
         return _loopback_in(self.settings_file)
 
-    def of_branch(self, name: str) -> "Directory":
+    def of_branch(self, name: str) -> Directory:
         """Returns the directory as a branch uses it. The branch need not exist, but its name must be valid."""
         return Directory(self.root, name, self.host)
 
@@ -556,6 +556,6 @@ class MemberNote:
         write_durably(directory / "member.json", json.dumps(asdict(self)))
 
     @classmethod
-    def read(cls, directory: Path) -> "MemberNote | None":
+    def read(cls, directory: Path) -> MemberNote | None:
         """Returns the note, or None if there is none."""
         return read_as(below(directory, "member.json"), cls)

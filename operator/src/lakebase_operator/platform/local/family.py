@@ -108,7 +108,7 @@ class Family:
         """Returns for each branch, and under "" for the lakebase, a value that changes when another's files have news for it."""
         try:
             manifest, stored = read_manifest(self._directory), self.stored()
-        except (ValueError, OSError, StatusUnreadable):
+        except ValueError, OSError, StatusUnreadable:
             # The rounds report this, and try again by themselves.
             return {}
         host = stored.status if stored is not None else ClusterStatus()

@@ -10,15 +10,13 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from functools import cache, lru_cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from lakebase_operator.platform.local.plain_records import from_plain
 
 # pydantic is imported where it is used: loading it would double the time of `dsn`, and the start of the supervisor.
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
-
-T = TypeVar("T")
 
 
 class FileDamaged(ValueError):
@@ -108,7 +106,7 @@ def read_json(path: Path) -> dict[str, object] | None:
         return None
 
 
-def read_parsed(path: Path, parse: Callable[[Path, dict[str, object]], T]) -> T | None:
+def read_parsed[T](path: Path, parse: Callable[[Path, dict[str, object]], T]) -> T | None:
     """Returns what `parse` makes of the JSON object in `path`, or None where there is no such file.
 
     Parsing takes ten to a hundred times as long as reading, so it is repeated only after a change. Until then all callers get
@@ -130,7 +128,7 @@ def read_parsed(path: Path, parse: Callable[[Path, dict[str, object]], T]) -> T 
     return value
 
 
-def read_as(path: Path, kind: type[T]) -> T | None:
+def read_as[T](path: Path, kind: type[T]) -> T | None:
     """Returns the dataclass in `path`, or None where there is no such file. The caller must not change it.
 
     Raises: FileDamaged, which says what in it is wrong.
@@ -172,7 +170,7 @@ def _parser_of(kind: type[object]) -> Callable[[Path, dict[str, object]], Any]:
     return partial(_parse_as, kind)
 
 
-def _parse_as(kind: type[T], path: Path, content: dict[str, object]) -> T:
+def _parse_as[T](kind: type[T], path: Path, content: dict[str, object]) -> T:
     """Needs pydantic only for a file that differs from what this release writes."""
     with suppress(TypeError, ValueError):
         return from_plain(kind, content)
@@ -231,13 +229,13 @@ def last_line(log: Path) -> str:
     return lines[-1][:_LOG_LINE_CHARACTERS] if lines else "its log is empty"
 
 
-def adapter_of(kind: type[T]) -> "TypeAdapter[T]":
+def adapter_of[T](kind: type[T]) -> TypeAdapter[T]:
     """Returns a type's cached pydantic adapter. Building one takes a hundred times as long as reading a small file."""
     return cast("TypeAdapter[T]", _adapter(kind))
 
 
 @cache
-def _adapter(kind: type[object]) -> "TypeAdapter[object]":
+def _adapter(kind: type[object]) -> TypeAdapter[object]:
     from pydantic import TypeAdapter
 
     return TypeAdapter(kind)

@@ -40,7 +40,7 @@ class Wish:
     databases: tuple[Database, ...] = ()
     """Likewise."""
 
-    def with_lakehouse(self, place: str) -> "Wish":
+    def with_lakehouse(self, place: str) -> Wish:
         """Returns the wish with this directory or URL for its lakehouse. Raises: NotReady."""
         if not place.strip():
             raise NotReady("--lakehouse is empty: write a directory or a URL")

@@ -116,7 +116,7 @@ class Observer:
         note = MemberNote.read(self._directory.member(name))
         try:
             disk = read_bytes(f"{self._directory.volume(name)}/identity").decode().strip()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             disk = None
         running = state is not None and state.is_live
         ended_ms = running_ms = 0

@@ -24,7 +24,7 @@ class Passwords:
         self.application_file = directory / "app.json"
         self._superuser_file = directory / "superuser.json"
 
-    def lacks(self, spec: "ClusterSpec") -> bool:
+    def lacks(self, spec: ClusterSpec) -> bool:
         """Whether the file of a declared login is missing."""
         files = [self.application_file] if spec.bootstrap.login else []
         if spec.postgres.superuser_access:

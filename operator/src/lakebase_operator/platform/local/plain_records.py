@@ -6,12 +6,10 @@ Converts nothing and explains nothing: `files.read_as` passes whatever is refuse
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from types import NoneType, UnionType
-from typing import Any, TypeVar, cast, get_args, get_origin
-
-T = TypeVar("T")
+from typing import Any, cast, get_args, get_origin
 
 
-def from_plain(kind: type[T], value: object) -> T:
+def from_plain[T](kind: type[T], value: object) -> T:
     """Returns the value as a `kind`. Raises: TypeError or ValueError for an unknown key, a missing one, or another type."""
     return _convert(kind, value)
 

@@ -115,5 +115,5 @@ def _read(pid: int, name: str) -> str:
     """Returns a file of a process; empty if the process is gone."""
     try:
         return read_bytes(f"/proc/{pid}/{name}").decode(errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""

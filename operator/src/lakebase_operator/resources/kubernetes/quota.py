@@ -29,7 +29,7 @@ def has_room_without(refusal: str, pod: Object) -> bool:
     try:
         requested, used, limited = (_quantities(text) for text in exceeded.groups())
         return all(used[name] - _used_by(pod, name) + more <= limited[name] for name, more in requested.items())
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         # The refusal is not in the known form, which a later API server may change: assume that the quota has no room.
         return False
 

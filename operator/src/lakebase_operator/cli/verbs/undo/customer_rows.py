@@ -97,7 +97,7 @@ class CustomerRows:
             f"refer to each other in a chain of more than {_ROUNDS_MAX:,}: choose them with a further --where"
         )
 
-    def add_by_key(self, places: Places, other: "CustomerRows", keys: Mapping[int, Unique]) -> None:
+    def add_by_key(self, places: Places, other: CustomerRows, keys: Mapping[int, Unique]) -> None:
         """Adds the rows whose keys the other moment has among its `places`. keys: by the OID of their table."""
         for oid in (oid for oid in other.relations(places) if oid in keys):
             key, table = keys[oid], self.schema.tables[oid]
@@ -115,7 +115,7 @@ class CustomerRows:
             """
             self._add_missing(places, other, oid, [f"t.{column}" for column in key.columns], lookup)
 
-    def add_unchanged(self, other: "CustomerRows", keyless: Sequence[Steps]) -> None:
+    def add_unchanged(self, other: CustomerRows, keyless: Sequence[Steps]) -> None:
         """Adds the rows without a key that are chosen only at the other moment, but exist at this one with the same values.
 
         A parent or a subquery can make that difference, and the rows would then be deleted or doubled. A branch has an
@@ -144,7 +144,7 @@ class CustomerRows:
         )
         self.session.run("".join(searches) + SETTINGS)
 
-    def _add_missing(self, places: Places, other: "CustomerRows", oid: int, values: Sequence[str], lookup: str) -> None:
+    def _add_missing(self, places: Places, other: CustomerRows, oid: int, values: Sequence[str], lookup: str) -> None:
         """Adds the rows that the query `lookup` finds for `missing`. values: expressions that identify a row `t`.
 
         `missing` has their texts for the rows that only the other moment has among its `places`. Those are usually few, so

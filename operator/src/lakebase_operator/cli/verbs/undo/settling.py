@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TypeVar
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.undo import conflicts, review
@@ -33,8 +32,6 @@ from lakebase_operator.cli.verbs.undo.writing import Written, carry_out, prepare
 from lakebase_operator.postgres.psql import Session
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
-
-_AnyOutcome = TypeVar("_AnyOutcome", bound=Outcome)
 
 RECOVER = "To get a copy of a table's earlier rows, use `recover --table`."
 
@@ -111,7 +108,7 @@ def open_present(
         yield present
 
 
-def settle(present: Present, stages: Sequence[Stage], outcome: _AnyOutcome) -> _AnyOutcome:
+def settle[AnyOutcome: Outcome](present: Present, stages: Sequence[Stage], outcome: AnyOutcome) -> AnyOutcome:
     """Writes the rows that have no conflict, and commits them if that is wanted. stages: the latest mistake first."""
     live, choices, plan = present.live, present.choices, [steps for stage in stages for steps in stage.plan]
     for stage in stages if choices.applies else ():

@@ -5,8 +5,6 @@ removed. The engine allows any number of jobs at once, so a lost or stale status
 counts as waiting, so neither a failover nor a command waits for a backup. When runs are due: `due_times.py`.
 """
 
-from typing import TypeVar
-
 from pydantic import BaseModel, Field, ValidationError
 
 from lakebase_operator.api.backup import DAY_MS, FULL, Backup, parse_keep_hours
@@ -75,9 +73,6 @@ class _VerificationReport(_Report):
     scope: str = Field(default="", max_length=REASON_CHARACTERS)
     resume: str = Field(default="", pattern="^[0-9a-f-]{0,128}$")
     took_ms: int
-
-
-_R = TypeVar("_R", bound=_Report)
 
 
 def keep_backups(draft: Draft, log: Log) -> None:
@@ -337,9 +332,9 @@ def _follow_verification(draft: Draft, state: BackupStatus, run: Run, step: Proo
     return state.but(proofs=runs, last_proven=verification)
 
 
-def _follow(
-    draft: Draft, runs: Runs, run: Run, step: BackupJob | ProofJob, kind: type[_R], limit_ms: int
-) -> tuple[Runs, _R | None]:
+def _follow[R: _Report](
+    draft: Draft, runs: Runs, run: Run, step: BackupJob | ProofJob, kind: type[R], limit_ms: int
+) -> tuple[Runs, R | None]:
     """Starts the run's job, or notes how far it is. Returns the job's report, too, if it has just succeeded."""
     now_ms = draft.observed.now_ms
     job = draft.observed.jobs.get(BACKUP_JOB if isinstance(step, BackupJob) else VERIFICATION_JOB)
