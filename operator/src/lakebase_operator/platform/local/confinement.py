@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-_CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
+from lakebase_operator.platform.local.libc import check, library, prctl, system_call
+
 _MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x4000, 0x80000
 # A user namespace must keep these flags when it mounts again. statvfs(3) and mount(2) have the same values for them.
 _LOCKED_FLAGS = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
@@ -37,8 +38,6 @@ _SERVICE_SOCKETS = (
 )
 _STATUS_FAILED = 125
 _PROBLEM_BYTES_MAX = 1024
-
-_library = ctypes.CDLL(None, use_errno=True)
 
 
 @dataclass(frozen=True)
@@ -85,7 +84,7 @@ def shortcomings() -> str:
 
 def _hide(confinement: Confinement) -> None:
     user, group = os.geteuid(), os.getegid()
-    _check(_library.unshare(_CLONE_NEWNS | (_CLONE_NEWUSER if user else 0)), "unshare")
+    os.unshare(os.CLONE_NEWNS | (os.CLONE_NEWUSER if user else 0))
     if user:
         for name, text in (("setgroups", "deny"), ("uid_map", f"{user} {user} 1"), ("gid_map", f"{group} {group} 1")):
             Path("/proc/self", name).write_text(text)
@@ -118,7 +117,7 @@ def _restrict(writable: str) -> None:
     handled = _CHANGE | truncate | sockets
     # `struct landlock_ruleset_attr`: files, network, scopes. An older kernel accepts fields that it does not know if they are 0.
     attributes = struct.pack("=QQQ", handled, 0, scopes)
-    ruleset = _check(_system_call(_CREATE_RULESET, attributes, len(attributes), 0), "landlock_create_ruleset")
+    ruleset = check(system_call(_CREATE_RULESET, attributes, len(attributes), 0), "landlock_create_ruleset")
     rights = {
         writable: handled,
         **dict.fromkeys(_WRITABLE_FILES, _WRITE_FILE | truncate),
@@ -127,10 +126,10 @@ def _restrict(writable: str) -> None:
     for path, allowed in rights.items():
         if allowed and os.access(path, os.F_OK):
             descriptor = os.open(path, os.O_PATH)
-            _check(_system_call(_ADD_RULE, ruleset, _PATH_BENEATH, struct.pack("=Qi", allowed, descriptor), 0), path)
+            check(system_call(_ADD_RULE, ruleset, _PATH_BENEATH, struct.pack("=Qi", allowed, descriptor), 0), path)
             os.close(descriptor)
-    _check(_library.prctl(_PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))), "prctl")
-    _check(_system_call(_RESTRICT_SELF, ruleset, 0), "landlock_restrict_self")
+    prctl(_PR_SET_NO_NEW_PRIVS, 1)
+    check(system_call(_RESTRICT_SELF, ruleset, 0), "landlock_restrict_self")
     os.close(ruleset)
 
 
@@ -155,20 +154,9 @@ def _mount_problem() -> str:
 
 def _landlock_version() -> int:
     """Returns the version of Landlock's interface; less than 1 without Landlock."""
-    return _system_call(_CREATE_RULESET, 0, 0, _ASK_VERSION)
+    return system_call(_CREATE_RULESET, 0, 0, _ASK_VERSION)
 
 
 def _mount(source: str, target: str, kind: str, flags: int, options: str = "") -> None:
     texts = (os.fsencode(source), os.fsencode(target), kind.encode() or None)
-    _check(_library.mount(*texts, ctypes.c_ulong(flags), options.encode() or None), f"mount {target}")
-
-
-def _system_call(*arguments: int | bytes) -> int:
-    return _library.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments))
-
-
-def _check(result: int, what: str) -> int:
-    if result < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), what)
-    return result
+    check(library.mount(*texts, ctypes.c_ulong(flags), options.encode() or None), f"mount {target}")

@@ -20,7 +20,7 @@ from lakebase_operator.platform.local.installation import (
     postgres_directories,
 )
 
-# os.pidfd_open, by which the supervisor waits for processes that are not its children.
+# pidfd_open(2), by which the supervisor waits for processes that are not its children.
 KERNEL_MIN = (5, 3)
 # Not `api.majors`, whose models would slow the start of quick commands.
 _OLDEST_MINORS = dict(OLDEST_MINORS)

@@ -5,7 +5,6 @@ in order. If it is killed they keep running, and the next supervisor adopts them
 waits only on descriptors: pidfds, a signal pipe and its named pipe.
 """
 
-import ctypes
 import fcntl
 import logging
 import os
@@ -17,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local import libc, procfs
 from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.log_files import copy_aside, set_aside
 from lakebase_operator.platform.local.members import (
@@ -382,7 +381,7 @@ class Supervisor:
         self._change(member, Phase.RUNNING)
 
     def _watch(self, member: _Member, process: procfs.Process) -> None:
-        descriptor = os.pidfd_open(process.pid)
+        descriptor = libc.pidfd_open(process.pid)
         member.process = member.last = process
         member.descriptor, member.kill_at, member.leftovers, member.ended_at = descriptor, None, [], None
         self._selector.register(descriptor, selectors.EVENT_READ, lambda: self._ended(member))
@@ -472,9 +471,7 @@ def become_subreaper() -> None:
 
     Raises: OSError.
     """
-    library = ctypes.CDLL(None, use_errno=True)
-    if library.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
-        raise OSError(ctypes.get_errno(), "PR_SET_CHILD_SUBREAPER")
+    libc.prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def running_supervisor(files: MemberFiles) -> int | None:
