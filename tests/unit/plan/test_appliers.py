@@ -18,7 +18,7 @@ BRANCHES = {
     "kubernetes/apply_endpoints.py": 6,
     "kubernetes/apply_members.py": 50,
     "kubernetes/apply_objects.py": 28,
-    "local/apply.py": 30,
+    "local/apply.py": 28,
 }
 """Before raising a number, check the new branch: it may ask how far a step has got, or handle an error. A branch that chooses
 what happens to a member belongs in `plan/`, as a step or a field of one."""

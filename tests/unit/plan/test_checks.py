@@ -4,12 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.scenes import look, ready, with_status
+from control_plane.scenes import acts, cluster, look, ready, with_status
 from lakebase_operator.plan.checks import PlanRefused, check
 from lakebase_operator.plan.model import (
     EnsureMember,
     Fence,
     Observed,
+    ObservedMember,
     Plan,
     PushShardMap,
     SetMembership,
@@ -18,7 +19,9 @@ from lakebase_operator.plan.model import (
 )
 from lakebase_operator.plan.operations.failover.step_types import Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard, MapStep
+from lakebase_operator.plan.planner import plan
 from lakebase_operator.resources.safekeeper import safekeeper
+from lakebase_operator.resources.site import Role
 
 OBSERVED = look(ready())
 assert OBSERVED.stored is not None
@@ -27,7 +30,7 @@ assert STATUS.identity is not None
 assert STATUS.membership is not None
 IDENTITY, MEMBERSHIP = STATUS.identity, STATUS.membership
 NEXT = STATUS.model_copy(update={"term": 2})
-RESTARTS = [EnsureMember(safekeeper("demo", IDENTITY, grant, OBSERVED.site)) for grant in STATUS.safekeepers]
+RESTARTS = [EnsureMember(safekeeper("demo", IDENTITY, it, OBSERVED.site), restarts=True) for it in STATUS.safekeepers]
 
 
 def outdated(observed: Observed) -> Observed:
@@ -86,3 +89,28 @@ def test_plans_that_keep_the_rules_pass() -> None:
     decided = Plan(STATUS, steps)
 
     assert check(outdated(with_status(OBSERVED)), decided) is decided
+
+
+UNREPORTED = ObservedMember("", Role.SAFEKEEPER, running=True, sighted=False)
+
+
+@pytest.mark.parametrize(
+    "seen",
+    [
+        pytest.param(UNREPORTED, id="without a supervisor"),
+        pytest.param(replace(UNREPORTED, sighted=True), id="without a report"),
+        pytest.param(replace(UNREPORTED, sighted=True, running=False), id="without a pod"),
+        pytest.param(
+            replace(UNREPORTED, sighted=True, instance="1", revision="old", gives_way=True), id="without a node"
+        ),
+    ],
+)
+def test_safekeepers_that_vanish_together_are_started_together(seen: ObservedMember) -> None:
+    """Regression: a member without a report may be running, so these steps were refused as restarts, which ended the operator."""
+    names = [grant.name for grant in STATUS.safekeepers]
+    gone = {name: replace(seen, name=name, disk=OBSERVED.members[name].disk) for name in names}
+
+    steps = acts(plan(cluster(), replace(OBSERVED, members={**OBSERVED.members, **gone})))
+
+    started = [(step.manifest.name, step.restarts) for step in steps if isinstance(step, EnsureMember)]
+    assert started == [(name, False) for name in names]

@@ -156,12 +156,13 @@ def _one_acceptor_restarts(observed: Observed, acts: Sequence[Step]) -> str:
         step.manifest.name
         for step in acts
         if isinstance(step, EnsureMember)
+        # No other step stops a running process, also where the platform cannot tell whether one runs.
+        and step.restarts
         and step.manifest.role is Role.SAFEKEEPER
         and (member := observed.members.get(step.manifest.name)) is not None
         and member.running
         # A member that cannot start has no vote, so its restart costs nothing.
         and not member.start_problem
         and member.revision != step.manifest.revision
-        and (step.restarts or not step.keeps_pod)
     ]
     return f"{' and '.join(restarted)} restart at once" if len(restarted) > 1 else ""

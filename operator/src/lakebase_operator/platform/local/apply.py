@@ -110,8 +110,7 @@ class Applier:
         manifest = step.manifest
         name, role, record = manifest.name, manifest.role, ROLES[manifest.role]
         supervisor = self._directory.supervisor
-        state = None if step.restarts else supervisor.state(name)
-        if state is not None and state.is_live and state.revision != manifest.revision:
+        if not step.restarts and supervisor.live_revision(name) not in (None, manifest.revision):
             return
         directory = self._directory.member(name)
         make_way(directory, for_others=self._postgres_group(role) is not None)

@@ -57,6 +57,11 @@ class WantedMember:
     # The same for LAKEHOUSE_VARIABLES.
     has_lakehouse_keys: bool = False
 
+    @property
+    def has_disk(self) -> bool:
+        """Whether the file that the member requires can be found."""
+        return self.requires is None or Path(self.requires).exists()
+
 
 class Phase(StrEnum):
     """A member's process state. The values appear in files, so they must not change."""
@@ -191,6 +196,18 @@ class MemberFiles:
         Raises: ValueError if the file is damaged.
         """
         return read_as(below(self.states, f"{name}.json"), MemberState)
+
+    def live_revision(self, name: str) -> str | None:
+        """Returns the revision that a member may be running with; None if it has no process for certain.
+
+        A wanted member that has its disk and no report may run: it is starting, or the report could not be written.
+
+        Raises: ValueError if a file is damaged.
+        """
+        if (state := self.state(name)) is not None:
+            return state.revision if state.is_live else None
+        wanted = self.wanted_member(name)
+        return wanted.revision if wanted is not None and wanted.has_disk else None
 
     def member_states(self) -> dict[str, MemberState]:
         """Returns the supervisor's reports on all members.
