@@ -29,7 +29,7 @@ from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.backup_store import check_copy, check_places
 from lakebase_operator.platform.local.branches import allow_branches
 from lakebase_operator.platform.local.copied_directory import settle
-from lakebase_operator.platform.local.daemons import start_daemons, ui_address, use_engine
+from lakebase_operator.platform.local.daemons import check_supervisor, start_daemons, ui_address, use_engine
 from lakebase_operator.platform.local.deleted_directory import end_deleted
 from lakebase_operator.platform.local.directory import (
     OPERATOR,
@@ -246,12 +246,12 @@ def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_th
 
 
 def _run_in_foreground(directory: Directory) -> None:
-    """Waits for Ctrl-C, then stops everything. Raises: NotReady if another command stops the lakebase first."""
+    """Waits for Ctrl-C, then stops everything. Raises: NotReady if the lakebase ends first, or its supervisor fails."""
     print("  Ctrl-C stops everything", flush=True)
     try:
-        while running_supervisor(directory.supervisor) is not None:
+        while True:
+            check_supervisor(directory)
             time.sleep(1)
-        raise NotReady("the lakebase was stopped by another command")
     except KeyboardInterrupt:
         with held():
             print("everything is being stopped ...", flush=True)

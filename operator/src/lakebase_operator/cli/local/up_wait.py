@@ -11,7 +11,13 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.views.progress import APPLYING, STARTING_STORAGE, Progress, cause, start_stage
 from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX, IMPORT_JOB
 from lakebase_operator.platform.local.copied_directory import recovery_advice
-from lakebase_operator.platform.local.daemons import check_daemons, daemon_starts, daemons_run, ui_address
+from lakebase_operator.platform.local.daemons import (
+    check_daemons,
+    check_supervisor,
+    daemon_starts,
+    daemons_run,
+    ui_address,
+)
 from lakebase_operator.platform.local.directory import (
     READ_WRITE,
     UI,
@@ -23,9 +29,7 @@ from lakebase_operator.platform.local.job import Job
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pooler_port
 from lakebase_operator.platform.local.role_passwords import RolePasswords
-from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import read_manifest, read_status
-from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.password_check import is_serving
 
 _POLL_SECONDS = 0.05
@@ -75,9 +79,7 @@ def wait_available(directory: Directory, generation: int, timeout_seconds: float
         is_news = status.observed_generation >= generation and (stored != old or not status.holds("Available"))
         stage = start_stage(status) if is_news else stage
         progress.show(stage, status if is_news else None)
-        # A missing supervisor alone is no error: a running operator would start another.
-        if running_supervisor(directory.supervisor) is None and not left_behind(directory.supervisor):
-            raise NotReady("the lakebase was stopped by another command")
+        check_supervisor(directory)
         check_daemons(directory, before)
         _check_import(directory, status)
         if stored != old:

@@ -20,12 +20,13 @@ from lakebase_operator.platform.local.interrupts import held
 from lakebase_operator.platform.local.member_program import with_program
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.operator_version import operator_revision
-from lakebase_operator.platform.local.running import is_stopped
-from lakebase_operator.platform.local.supervisor import running_supervisor
+from lakebase_operator.platform.local.running import is_stopped, left_behind
+from lakebase_operator.platform.local.supervisor import last_ending, running_supervisor
 from lakebase_operator.resources.roles import ENGINE, ROLES
 from lakebase_operator.ui.routes_and_headers import PATH
 
 _UI_OPTION = "--ui"
+_SUPERVISOR = "the background process that supervises the lakebase"
 _POLL_SECONDS = 0.05
 _START_SECONDS = 30.0
 # `up` gives up once the operator or the local proxy has exited after this many starts.
@@ -55,15 +56,15 @@ def start_daemons(directory: Directory, ui: bool | None) -> None:
     files = directory.supervisor
     # Defer Ctrl-C: the clean-up would miss a supervisor that has started but not yet registered.
     with held():
+        earlier = last_ending(files)
         if running_supervisor(files) is None:
             spawn_supervisor(directory)
         deadline = time.monotonic() + _START_SECONDS
         while running_supervisor(files) is None:
+            if (ending := last_ending(files)) is not None and ending != earlier and ending.error:
+                raise NotReady(f"{_SUPERVISOR} has failed: {ending.error}")
             if time.monotonic() > deadline:
-                raise NotReady(
-                    "the background process that supervises the lakebase did not start: "
-                    f"{last_line(directory.logs / 'supervisor.log')}"
-                )
+                raise NotReady(f"{_SUPERVISOR} did not start: {last_line(directory.logs / 'supervisor.log')}")
             time.sleep(_POLL_SECONDS)
     has_ui = bool(ui_address(directory)) if ui is None else ui
     operate = own_command(directory, "operate", *([_UI_OPTION] if has_ui else []))
@@ -110,6 +111,19 @@ def daemons_run(directory: Directory) -> bool:
 def daemon_starts(directory: Directory) -> dict[str, int]:
     """Returns how often the supervisor has started the wanted incarnations of the operator and the local proxy."""
     return {name: 0 if state is None else state.starts for name, state in _daemon_states(directory).items()}
+
+
+def check_supervisor(directory: Directory) -> None:
+    """Raises: NotReady if the supervisor has failed, or if no process of the lakebase is left."""
+    ending, log = last_ending(directory.supervisor), directory.logs / "supervisor.log"
+    if ending is not None and ending.error:
+        raise NotReady(f"{_SUPERVISOR} has failed: {ending.error} ({log})")
+    # A killed supervisor alone is no error: the operator starts another.
+    if ending is None or left_behind(directory.supervisor):
+        return
+    if ending.was_stopped:
+        raise NotReady("the lakebase was stopped by another command")
+    raise NotReady(f"the lakebase's processes were killed, perhaps for lack of memory: start it with {directory.up}")
 
 
 def check_daemons(directory: Directory, before: dict[str, int]) -> None:

@@ -13,6 +13,8 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -47,8 +49,11 @@ _QUICK_SECONDS = 5.0
 # How often the sizes of running members' logs are checked.
 _LOGS_SECONDS = 60.0
 
-# The pid in the lock file is padded to this width, so that it can be overwritten in place.
+# The lock file has the pid, and after the supervisor's end a second line: `_STOPPED`, or its error. The pid is padded, and the
+# error cut, so that both fit into the file's one block: writing them needs no free space on a full disk.
 _PID_CHARACTERS = 20
+_ERROR_BYTES_MAX = 400
+_STOPPED = "stopped"
 # `running_supervisor` holds the lock briefly, so a starting supervisor tries several times before it gives up.
 _LOCK_TRIES = 20
 _LOCK_PAUSE_SECONDS = 0.01
@@ -58,6 +63,16 @@ _PR_SET_CHILD_SUBREAPER = 36
 
 class AlreadyRunning(Exception):
     """Another supervisor holds this directory's lock."""
+
+
+@dataclass(frozen=True)
+class Ending:
+    """How a supervisor has ended. One that was neither stopped nor had an error was killed."""
+
+    pid: str
+    """Tells this ending from an earlier one."""
+    was_stopped: bool
+    error: str
 
 
 class _Member:
@@ -120,20 +135,32 @@ class Supervisor:
         self._files = files
         files.create()
         self._lock = take_lock(files)
-        # Overwrite in place, which needs no free space on a full disk.
+        os.ftruncate(self._lock, _PID_CHARACTERS + 1)
         os.pwrite(self._lock, f"{os.getpid():<{_PID_CHARACTERS}}\n".encode(), 0)
         self._members: dict[str, _Member] = {}
         self._selector = selectors.DefaultSelector()
-        self._wake = open_wake(files.wake)
-        self._selector.register(self._wake, selectors.EVENT_READ, lambda: drain(self._wake))
         self._ending = False
         self._killing = False
         self._logs_at = 0.0
 
     def run(self, is_deleted: Callable[[], bool] = lambda: False) -> None:
         """Keeps the members running until SIGTERM or SIGINT; a second one kills them at once, as does `is_deleted`."""
-        become_subreaper()
+        try:
+            self._supervise(is_deleted)
+        except Exception as error:
+            self._note_ending(f"{type(error).__name__}: {error}")
+            raise
+        self._note_ending(_STOPPED)
+
+    def _note_ending(self, text: str) -> None:
+        with suppress(OSError):
+            os.pwrite(self._lock, text.encode(errors="replace")[:_ERROR_BYTES_MAX], _PID_CHARACTERS + 1)
+
+    def _supervise(self, is_deleted: Callable[[], bool]) -> None:
         self._take_signals()
+        become_subreaper()
+        woken = open_wake(self._files.wake)
+        self._selector.register(woken, selectors.EVENT_READ, lambda: drain(woken))
         self._load_states()
         self._adopt()
         for member in self._members.values():
@@ -312,7 +339,7 @@ class Supervisor:
             procfs.send(member.process, signal.SIGCONT)
 
     def _check_ended(self, member: _Member, wanted: WantedMember, now: float) -> None:
-        if self._files.is_held(member.name) or (wanted.requires is not None and not Path(wanted.requires).exists()):
+        if self._files.is_held(member.name) or not wanted.has_disk:
             return
         if wanted.incarnation != member.incarnation:
             member.incarnation, member.starts = wanted.incarnation, 0
@@ -484,12 +511,25 @@ def running_supervisor(files: MemberFiles) -> int | None:
         # A shared lock, so that concurrent checks do not mistake each other for a supervisor.
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
-        text = os.pread(descriptor, 32, 0).decode().strip()
+        text = os.pread(descriptor, _PID_CHARACTERS, 0).decode().strip()
         # A supervisor that has just started has not written its pid yet.
         return int(text) if text.isdecimal() and procfs.find(int(text)) is not None else None
     finally:
         os.close(descriptor)
     return None
+
+
+def last_ending(files: MemberFiles) -> Ending | None:
+    """Returns how the last supervisor has ended; None while one runs. A directory without a lock file counts as stopped."""
+    try:
+        with files.lock.open(errors="replace") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            pid, _, text = lock.read().partition("\n")
+    except BlockingIOError:
+        return None
+    except FileNotFoundError:
+        pid, text = "", _STOPPED
+    return Ending(pid.strip(), was_stopped=text == _STOPPED, error="" if text == _STOPPED else text)
 
 
 def stop_supervisor(files: MemberFiles, number: signal.Signals = signal.SIGTERM) -> None:
