@@ -18,7 +18,7 @@
 #include <unistd.h>
 
 /* Linux's default `fs.nr_open`. Connections with higher descriptors are not handed over. */
-#define DESCRIPTORS_MAX (1 << 20)
+static constexpr int DESCRIPTORS_MAX = 1 << 20;
 
 /*
  * For each connection to the proxy, a second descriptor that is closed with it; 0 for none. Before the handover it is the mailbox.
@@ -106,12 +106,12 @@ static int open_mailbox(int descriptor, const struct sockaddr_in *proxy)
 static int receive_descriptor(int mailbox)
 {
     char byte;
-    _Alignas(struct cmsghdr) char control[CMSG_LEN(sizeof(int))];
+    alignas(struct cmsghdr) char control[CMSG_LEN(sizeof(int))];
     struct iovec data = {.iov_base = &byte, .iov_len = 1};
     struct msghdr message = {.msg_iov = &data, .msg_iovlen = 1, .msg_control = control, .msg_controllen = sizeof control};
     int received = -1;
 
-    struct cmsghdr *header = recvmsg(mailbox, &message, MSG_DONTWAIT) > 0 ? CMSG_FIRSTHDR(&message) : NULL;
+    struct cmsghdr *header = recvmsg(mailbox, &message, MSG_DONTWAIT) > 0 ? CMSG_FIRSTHDR(&message) : nullptr;
     if (header && header->cmsg_level == SOL_SOCKET && header->cmsg_type == SCM_RIGHTS)
         memcpy(&received, CMSG_DATA(header), sizeof received);
     return received;

@@ -50,7 +50,7 @@ plant(Relation table, const char *change)
 	{
 		/* The record has the row as it is, and so changes nothing in a stock PostgreSQL. */
 		memcpy(data, (char *) row + row->t_hoff, length);
-		XLogRegisterData((char *) &inplace, SizeOfHeapInplace);
+		XLogRegisterData((char *) &inplace, sizeof inplace);
 		XLogRegisterBuffer(0, buffer, REGBUF_STANDARD);
 		XLogRegisterBufData(0, data, length);
 		if (strcmp(change, "block") == 0)
@@ -75,7 +75,7 @@ executor_end(QueryDesc *query)
 	standard_ExecutorEnd(query);
 }
 
-__attribute__((constructor))
+[[gnu::constructor]]
 static void
 install(void)
 {

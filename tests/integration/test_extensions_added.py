@@ -84,7 +84,7 @@ def compile_library(target: Path, source: str, *options: str) -> None:
     config = [environment().postgres_bin / "pg_config", "--includedir-server"]
     headers = subprocess.check_output(config, text=True).strip()
     target.parent.mkdir(parents=True, exist_ok=True)
-    command = ["cc", "-fPIC", "-shared", f"-I{headers}", "-o", target, "-xc", "-", *options]
+    command = ["cc", "-std=gnu23", "-fPIC", "-shared", f"-I{headers}", "-o", target, "-xc", "-", *options]
     subprocess.run(command, input=source, text=True, check=True)
 
 

@@ -17,9 +17,9 @@
 
 static const volatile int64_t *offsets;
 static int (*real_clock)(clockid_t, struct timespec *);
-static int is_page_server;
+static bool is_page_server;
 
-__attribute__((constructor)) static void begin(int count, char **arguments)
+[[gnu::constructor]] static void begin(int count, char **arguments)
 {
     /* Plain system calls: in PostgreSQL, liblakebase_vfs.so has the functions of these names, and has not started yet. */
     long file = syscall(SYS_openat, AT_FDCWD, OFFSETS, O_RDONLY);

@@ -20,7 +20,7 @@ class JumpingClock:
         self._behind_seconds, self._jumped_seconds = behind_seconds, 0
         self._file.touch()
         self.jump(0)
-        options = ["-O2", "-fPIC", "-shared", "-Wall", "-Werror", f'-DOFFSETS="{self._file}"']
+        options = ["-std=gnu23", "-O2", "-fPIC", "-shared", "-Wall", "-Werror", f'-DOFFSETS="{self._file}"']
         subprocess.run(["cc", *options, "-o", library, Path(__file__).with_suffix(".c")], check=True)
         for path in (self._file, library):
             path.chmod(0o755)

@@ -264,5 +264,5 @@ def compile_extension(source: Path, target: Path) -> None:
     """Compiles an extension from one C file, with the headers of the PostgreSQL in use."""
     config = [environment().postgres_bin / "pg_config", "--includedir-server"]
     headers = subprocess.run(config, check=True, capture_output=True, text=True).stdout.strip()
-    command = ["cc", "-O2", "-fPIC", "-shared", "-Wall", "-Werror", f"-I{headers}", "-o", str(target), str(source)]
-    subprocess.run(command, check=True, capture_output=True)
+    options = ["-std=gnu23", "-O2", "-fPIC", "-shared", "-Wall", "-Werror", f"-I{headers}"]
+    subprocess.run(["cc", *options, "-o", target, source], check=True, capture_output=True)
