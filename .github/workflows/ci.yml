@@ -19,11 +19,13 @@ jobs:
       # parallel queries need more shared memory than docker's 64 MB.
       options: --privileged --init --shm-size 2g
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends git make ca-certificates
+      # bzip2 unpacks micromamba, and Node.js needs libatomic.
+      - run: apt-get update && apt-get install --yes --no-install-recommends git make ca-certificates bzip2 libatomic1
       - uses: actions/checkout@v5
       # The checkout belongs to the runner's user, not the container's, and tests run git in it.
       - run: git config --global --add safe.directory "$PWD"
       - run: make demo # first, as a new user would run it: the demo does its own set-up
+      - uses: ./.github/actions/toolchains
       - run: make test ONLY="all api-server soak-slice"
       - run: make lint
       - run: make docs
@@ -32,6 +34,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
+      - uses: ./.github/actions/toolchains
       - run: make e2e-ci
       - uses: actions/upload-artifact@v6
         if: ${{ failure() }}

@@ -21,10 +21,13 @@ jobs:
     timeout-minutes: 350
     container: {image: "debian:13", options: --privileged --init --shm-size 2g}
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends git make ca-certificates
+      # bzip2 unpacks micromamba, and Node.js needs libatomic.
+      - run: apt-get update && apt-get install --yes --no-install-recommends git make ca-certificates bzip2 libatomic1
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # soak-upgrade builds the last release
       - run: git config --global --add safe.directory "$PWD"
+      - uses: ./.github/actions/toolchains
+        with: {java: "true"}
       - run: make setup
       - run: ${{ matrix.run }}
       - uses: actions/upload-artifact@v6
@@ -41,6 +44,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: cargo install --locked cargo-deny
+        working-directory: engine # for rust-toolchain.toml
       - run: cargo deny check
         working-directory: engine
   kubernetes:
@@ -49,6 +53,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0} # one scenario builds the last release
+      - uses: ./.github/actions/toolchains
+        with: {java: "true"}
       - run: make e2e
       - run: make images-twice
         if: ${{ !cancelled() }}

@@ -12,11 +12,13 @@ jobs:
     permissions: {contents: read}
     timeout-minutes: 90
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends git make ca-certificates
+      # bzip2 unpacks micromamba, and Node.js needs libatomic.
+      - run: apt-get update && apt-get install --yes --no-install-recommends git make ca-certificates bzip2 libatomic1
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$PWD"
       - run: test "v$(scripts/version)" = "$GITHUB_REF_NAME"
       - run: grep "^## ${GITHUB_REF_NAME#v} " CHANGELOG.md # the changelog's section becomes the release notes
+      - uses: ./.github/actions/toolchains
       - run: make build PROFILE=release && make wheel-postgres
       - run: tar --create --file programs.tar build/bin/release build/wheel-postgres/dist # an artifact keeps no file modes
       - uses: actions/upload-artifact@v6
@@ -35,6 +37,7 @@ jobs:
       - uses: actions/download-artifact@v6
         with: {name: programs, path: build}
       - run: echo "LAKEBASE_REGISTRY=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV" # image names must be lower case
+      - uses: ./.github/actions/toolchains
       - run: make setup && tar --extract --file build/programs.tar && scripts/env release && scripts/release
       - run: ls build/release/lakebase-*manylinux_2_34_* build/release/lakebase_postgres-*manylinux_2_35_* # as documented
       - run: |
