@@ -9,24 +9,19 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
-from functools import cache
-from multiprocessing import forkserver
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import pytest
-
 _PROGRAM = "lakebase_operator.__main__"
 _CONTEXT = multiprocessing.get_context("forkserver")
-# Each fork runs pytest's script again, up to its `if __name__`.
-_CONTEXT.set_forkserver_preload([__name__, "lakebase_testing.loaded_commands"])
+# Each fork runs pytest's script again, up to its `if __name__`. The server skips a module that is not installed.
+_CONTEXT.set_forkserver_preload([__name__, "pytest", "lakebase_testing.loaded_commands"])
 
 
 def run_forked(
     arguments: Sequence[str], environment: Mapping[str, str], timeout_seconds: float
 ) -> subprocess.CompletedProcess[str]:
     """Runs `lakebase-operator ARGUMENTS` without input. Raises: subprocess.TimeoutExpired."""
-    _start_server()
     with TemporaryDirectory(prefix="lakebase-output-") as directory:
         files = [Path(directory) / name for name in ("stdout", "stderr")]
         process = _CONTEXT.Process(target=_run, args=(arguments, environment, files))
@@ -40,14 +35,6 @@ def run_forked(
             process.kill()
             process.join()
             process.close()
-
-
-@cache
-def _start_server() -> None:
-    """Python's server ignores `sys.path` while it preloads, and silently skips the modules that it does not find."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONPATH", str(Path(__file__).parents[1]), prepend=os.pathsep)
-        forkserver.ensure_running()
 
 
 def _run(arguments: Sequence[str], environment: Mapping[str, str], files: Sequence[Path]) -> None:

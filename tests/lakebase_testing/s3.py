@@ -8,9 +8,6 @@ from functools import cache
 from pathlib import Path
 from typing import Any, cast
 
-import boto3
-from botocore.config import Config
-
 from lakebase_testing.environment import scratch
 from lakebase_testing.ports import free_port
 
@@ -42,6 +39,10 @@ def s3_url() -> str:
 
 def amazons_client(variables: Mapping[str, str] = os.environ, attempts: int = 5) -> Any:
     """Returns Amazon's own client for the server and the keys that AWS_* name. It has no types."""
+    # Every cluster imports this module, also where only pytest and the operator's dependencies are installed.
+    import boto3
+    from botocore.config import Config
+
     return cast("Any", boto3).client(
         "s3",
         endpoint_url=variables["AWS_ENDPOINT_URL"],
