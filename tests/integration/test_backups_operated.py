@@ -14,7 +14,7 @@ from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.members import MARK
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_testing.clients import Inserters, create_table, stored_ids
-from lakebase_testing.local import LocalLakebase, superuser_dsn
+from lakebase_testing.local import ODD_PATH, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import value
 from lakebase_testing.waiting import wait_for
 
@@ -30,6 +30,7 @@ def key_holders(lakebase: LocalLakebase) -> set[str]:
     return {mark[0] for each in environments if KEY in each and (mark := files.read_mark(each[MARK]))}
 
 
+@pytest.mark.promise("A new lakebase that is restored from a backup has every commit from before that backup")
 @pytest.mark.promise("After the loss of the bucket, a backup has every commit up to the one that the status named")
 @pytest.mark.promise("Backups that have vanished from their store are reported")
 def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_that_its_status_named(
@@ -37,7 +38,7 @@ def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_t
 ) -> None:
     """The backups' store is lost once, too. The restored lakebase must neither act for the original nor depend on the backup."""
     backups, keys = tmp_path / "backups", {KEY: "unused"}
-    with LocalLakebase(up=False, shards=2, environment=keys) as first:
+    with LocalLakebase(up=False, shards=2, environment=keys, path=ODD_PATH) as first:
         first.change(backup={"to": {"url": f"file://{backups}"}, "schedule": "0 0 29 2 *", "prove": "never"})
         first.up()
         dsn = first.dsn()

@@ -1,12 +1,15 @@
 """Declared settings take effect, or the status says which do not and why; a mistake in the manifest can be corrected."""
 
 import json
+import time
 from collections.abc import Iterator
 
 import psycopg
 import pytest
 
-from lakebase_testing.local import LocalLakebase
+from lakebase_testing.clients import create_table
+from lakebase_testing.local import LocalLakebase, load
+from lakebase_testing.postgres import value
 from lakebase_testing.waiting import wait_for
 
 _HIGH = {
@@ -16,6 +19,7 @@ _HIGH = {
     "max_prepared_transactions": "5",
     "max_locks_per_transaction": "100",
 }
+_FIRST = _HIGH | {"max_connections": "123"}
 _LOW = {
     "max_connections": "50",
     "max_worker_processes": "6",
@@ -35,9 +39,32 @@ def shown(lakebase: LocalLakebase, compute: str, *names: str) -> dict[str, str]:
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """One lakebase with a replica and high limits."""
-    with LocalLakebase(replicas=1, parameters=_HIGH) as made:
+    with LocalLakebase(replicas=1, parameters=_FIRST) as made:
+        with made.connect() as connection:
+            create_table(connection)
         made.settled()
         yield made
+
+
+@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
+def test_restarts_wait_for_the_window_unless_they_are_asked_for_now(lakebase: LocalLakebase) -> None:
+    """The window opens in twelve hours. `up` does not wait for it. Regression: a change that came with it did not wait."""
+    before = lakebase.declare(postgres={"parameters": _FIRST})
+    window = {"window": f"0 {(time.gmtime().tm_hour + 12) % 24} * * *"}
+    members = {it.name: lakebase.process(it.name) for it in (*before.computes, *before.safekeepers)}
+
+    lakebase.change(maintenance=window, postgres={"parameters": _HIGH})
+    assert "max_connections waits for the maintenance window" in lakebase.up().stdout
+    assert "max_connections waits for the maintenance window" in " ".join(lakebase.command("status").stdout.split())
+    assert "--now" in lakebase.command("restart").stdout
+    assert {name: lakebase.process(name) for name in members} == members
+    with load(lakebase):
+        lakebase.command("restart", "--now")
+
+    assert all(lakebase.process(name) != process for name, process in members.items())
+    with lakebase.connect() as connection:
+        assert value(connection, "show max_connections") == _HIGH["max_connections"]
+    assert lakebase.declare(maintenance=None).maintenance is None
 
 
 @pytest.mark.promise("A lowered setting is in force on all servers when `up` returns")

@@ -1,4 +1,4 @@
-"""One real lakebase through all that it is for: failover, fence, branch, restore, backup, split and sleep.
+"""One real lakebase through its main operations: failover, fence, branch, restore and split.
 
 Read this file first. `lakebase.command(...)` runs the command line as a user does. Within `with load(lakebase)`, clients insert
 rows and remember which commits were acknowledged; the block fails if one of those rows is missing at its end.
@@ -7,7 +7,6 @@ The tests share the lakebase, and each also passes alone. The other files of thi
 
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -93,21 +92,6 @@ def test_a_restore_goes_back_in_time_and_can_be_undone(lakebase: LocalLakebase) 
     assert earlier | later <= rows(lakebase)
 
 
-@pytest.mark.promise("A new lakebase that is restored from a backup has every commit from before that backup")
-def test_a_backup_becomes_a_new_lakebase(lakebase: LocalLakebase, tmp_path: Path) -> None:
-    """The new lakebase knows only the URL of the backups."""
-    lakebase.change(backup={"to": {"url": tmp_path.as_uri()}, "prove": "never"})
-    lakebase.up()
-    with load(lakebase) as clients:
-        acknowledged = clients.ids()
-        lakebase.command("backup")
-
-    with LocalLakebase(up=False) as restored:
-        restored.change(bootstrap={"restore": {"from": tmp_path.as_uri()}})
-        restored.up()
-        assert acknowledged <= rows(restored)
-
-
 @pytest.mark.promise("The number of page servers changes without a restart, and without an error for clients")
 def test_page_servers_split_and_merge_while_clients_write(lakebase: LocalLakebase) -> None:
     """New page servers catch up beside the old ones, and then take over their readers."""
@@ -124,35 +108,3 @@ def test_page_servers_split_and_merge_while_clients_write(lakebase: LocalLakebas
     assert clients.errors == []
     assert {name: lakebase.process(name) for name in others} == others
     assert lakebase.postmaster(before.primary) == postmaster
-
-
-@pytest.mark.promise("Restarts wait for the maintenance window, and repairs do not")
-def test_restarts_wait_for_the_window_unless_they_are_asked_for_now(lakebase: LocalLakebase) -> None:
-    """The window opens in twelve hours. `up` does not wait for it. Regression: a change that came with it did not wait."""
-    before, window = lakebase.settled(), {"window": f"0 {(time.gmtime().tm_hour + 12) % 24} * * *"}
-    members = {it.name: lakebase.process(it.name) for it in (*before.computes, *before.safekeepers)}
-
-    lakebase.change(maintenance=window, postgres={"parameters": {"max_connections": "123"}})
-    assert "max_connections waits for the maintenance window" in lakebase.up().stdout
-    assert "max_connections waits for the maintenance window" in " ".join(lakebase.command("status").stdout.split())
-    assert "--now" in lakebase.command("restart").stdout
-    assert {name: lakebase.process(name) for name in members} == members
-    with load(lakebase):
-        lakebase.command("restart", "--now")
-
-    assert all(lakebase.process(name) != process for name, process in members.items())
-    with lakebase.connect() as connection:
-        assert value(connection, "show max_connections") == "123"
-    assert lakebase.declare(maintenance=None).maintenance is None
-
-
-@pytest.mark.promise("An idle lakebase sleeps without computes, and a client wakes it with all its rows")
-def test_an_idle_lakebase_sleeps_until_a_client_connects(lakebase: LocalLakebase) -> None:
-    """The computes go with their disks, so every row then comes from the page servers."""
-    with load(lakebase) as clients:
-        lakebase.change_compute(sleepAfter="5s")
-        lakebase.up()
-
-    lakebase.wait_asleep()
-
-    assert clients.ids() <= rows(lakebase)

@@ -11,8 +11,9 @@ import pytest
 
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import LOOPBACK, OPERATOR, READ_WRITE
+from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.documents import TOP
-from lakebase_testing.local import LocalLakebase
+from lakebase_testing.local import ODD_PATH, LocalLakebase, load
 from lakebase_testing.postgres import number
 from lakebase_testing.waiting import hold, wait_for
 
@@ -24,7 +25,7 @@ DATABASE = str(TOP / "examples" / "database.yaml")
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """One lakebase for all tests, with a replica, a pooler, and a row that has to outlive every sleep."""
-    made = LocalLakebase(replicas=1, parameters={"max_connections": str(CLIENTS + 20)})
+    made = LocalLakebase(replicas=1, parameters={"max_connections": str(CLIENTS + 20)}, path=ODD_PATH)
     made.change_compute(sleepAfter=f"{SLEEP_SECONDS}s")
     made.change(pooler={})
     with made:
@@ -61,9 +62,10 @@ def test_commands_and_health_checks_do_not_wake(lakebase: LocalLakebase) -> None
     assert (after.term, after.phase, lakebase.computes()) == (before.term, "Asleep", [])
 
 
+@pytest.mark.soak
 @pytest.mark.promise("A client that cannot wake its lakebase is told why")
 def test_frozen_operator_gives_the_client_a_sentence(lakebase: LocalLakebase) -> None:
-    """Only the operator starts a compute, so the client must not wait for ever."""
+    """Only the operator starts a compute, so the client must not wait for ever. `test_proxy.py` has a limit below these 30 s."""
     lakebase.wait_asleep()
     operator = lakebase.process(OPERATOR)
 
@@ -155,12 +157,16 @@ def test_monitoring_role_does_not_keep_it_awake(lakebase: LocalLakebase) -> None
     assert lakebase.command("psql", "--read-only", "-Atc", "table kept").stdout == "before sleep\n"
 
 
+@pytest.mark.promise("An idle lakebase sleeps without computes, and a client wakes it with all its rows")
 @pytest.mark.promise("A clean stop or a sleep skips no values of sequences")
 @pytest.mark.promise("Page servers sleep, too, and every row comes back from object storage")
 def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase: LocalLakebase) -> None:
     """They go with their disks, so every row then comes from object storage. Only a client starts a compute."""
-    lakebase.change_compute(storageSleepAfter=f"{SLEEP_SECONDS}s")
-    lakebase.up()
+    with lakebase.connect() as connection:
+        create_table(connection)
+    with load(lakebase) as clients:
+        lakebase.change_compute(storageSleepAfter=f"{SLEEP_SECONDS}s")
+        lakebase.up()
     with psycopg.connect(lakebase.dsn(), autocommit=True) as connection:
         connection.execute("create table dropped as select 1")
         connection.execute("drop table dropped")
@@ -188,3 +194,5 @@ def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase:
     assert (lakebase.status().term, lakebase.status().removing, lakebase.status().branches) == (before.term, (), ())
     assert lakebase.command("psql", "-Atc", "select nextval('ids')").stdout == "2\n"
     assert has_the_row(lakebase.dsn(pooler=True))
+    with lakebase.connect() as connection:
+        assert clients.ids() <= stored_ids(connection)
