@@ -44,10 +44,14 @@ def server() -> Generator[StockServer]:
     shutil.rmtree(server.directory)
 
 
-def found(server: StockServer, *, remove: bool = False) -> tuple[Orphan, ...]:
-    """The orphaned files that the command lists."""
+def found(server: StockServer, *, remove: bool = False, wait_seconds: int = 30) -> tuple[Orphan, ...]:
+    """The orphaned files that the command lists. wait_seconds: replaces its limit for open transactions."""
     where = f"host=127.0.0.1 port={server.port} user=postgres"
-    return orphans(lambda database, statements: ask(where, database, statements), remove=remove)
+
+    def ask_with_limit(database: str, statements: str) -> str:
+        return ask(where, database, statements.replace("interval '30s'", f"interval '{wait_seconds}s'"))
+
+    return orphans(ask_with_limit, remove=remove)
 
 
 def interrupt(server: StockServer, database: str) -> None:
@@ -122,7 +126,7 @@ def test_a_prepared_transaction_is_named(server: StockServer) -> None:
         writer.execute("PREPARE TRANSACTION 'it''s mine'")
 
         with pytest.raises(DeclarationFailed, match="end them by ROLLBACK PREPARED 'it''s mine'"):
-            found(server, remove=True)
+            found(server, remove=True, wait_seconds=1)
 
         writer.execute("COMMIT PREPARED 'it''s mine'")
         assert found(server) == ()

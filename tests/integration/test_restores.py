@@ -18,7 +18,7 @@ from lakebase_operator.api.branch_status import RestoreRecord
 from lakebase_operator.naming import page_server
 from lakebase_testing.churn import Churn
 from lakebase_testing.clients import Acknowledgement, Inserters, Pgbench, create_table, stored_ids, tpcb_sums
-from lakebase_testing.environment import environment, give_to_postgres, scratch
+from lakebase_testing.environment import IS_SOAK, environment, give_to_postgres, scratch
 from lakebase_testing.leftovers import assert_nothing_is_left_or_missing
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import StockServer, format_lsn, parse_lsn, value
@@ -197,13 +197,15 @@ def test_branches_restores_and_undos_equal_exports_at_the_same_positions() -> No
         journey = Journey(lakebase, random)
         further = [journey.branch, journey.branch_of_branch, journey.restore, journey.undo] * ROUNDS
         random.shuffle(further)
+        # `test_branches.py` has a branch of a branch, too.
+        further[:0] = [journey.branch_of_branch] * IS_SOAK
 
         with (
             journey.inserters,
             Pgbench(journey.target, lakebase.root / "pgbench.log", clients=2),
             Churn(journey.target, Random(SEED)) as churn,
         ):
-            for action in (journey.branch, journey.restore, journey.branch_of_branch, *further, journey.undo):
+            for action in (journey.branch, journey.restore, *further, journey.undo):
                 journey.work()
                 print(action.__name__, flush=True)
                 action()

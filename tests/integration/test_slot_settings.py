@@ -33,7 +33,9 @@ def lakebase(former_directory: Path) -> Iterator[LocalLakebase]:
         "external_pid_file": str(former_directory / "former.pid"),
     }
     former = StockServer.create(former_directory, base_backup(), settings=settings)
-    with LocalLakebase(replicas=1, parameters=LOGICAL, up=False) as lakebase:
+    # An idle background writer sleeps for fifty times its delay, and writes its snapshot record that much later.
+    parameters = LOGICAL | {"bgwriter_delay": "20ms"}
+    with LocalLakebase(replicas=1, parameters=parameters, up=False) as lakebase:
         source = {"from": {"path": str(former.data)}, "database": "app", "owner": "app"}
         lakebase.change(bootstrap={"import": source}, roles=[{"name": "app", "login": True, "replication": True}])
         lakebase.up()
@@ -82,10 +84,10 @@ def test_an_idle_slot_writes_no_wal(lakebase: LocalLakebase, tmp_path: Path) -> 
         def is_quiet() -> bool:
             position = value(connection, "select pg_current_wal_insert_lsn()")
             hold(1)
-            return time.monotonic() - since.setdefault(position, time.monotonic()) > 35
+            return time.monotonic() - since.setdefault(position, time.monotonic()) > 20
 
         with receiving(lakebase, "idle", tmp_path):
             is_read = "select active from pg_replication_slots where slot_name = 'idle'"
             wait_for("the consumer", lambda: value(connection, is_read))
 
-            wait_for("35 s without WAL", is_quiet, 300)
+            wait_for("20 s without WAL", is_quiet, 300)

@@ -46,8 +46,9 @@ def running() -> Iterator[LocalLakebase]:
 
 @pytest.fixture
 def lakebase(running: LocalLakebase, request: pytest.FixtureRequest) -> Iterator[LocalLakebase]:
-    """That lakebase, without slots. It has a replica unless the test is marked `without_replica`."""
-    running.declare(compute=compute_spec(getattr(request, "param", 1), sleepAfter=None))
+    """That lakebase, with its first settings and without slots. It has a replica unless the test is marked `without_replica`."""
+    compute = compute_spec(getattr(request, "param", 1), sleepAfter=None)
+    running.declare(compute=compute, postgres={"parameters": LOGICAL})
     yield running
     with as_superuser(running) as connection:
         active = "select count(*) from pg_replication_slots where active and database = 'app'"
@@ -160,6 +161,8 @@ def remove_wal_at_the_replica(lakebase: LocalLakebase) -> None:
         connection.execute("checkpoint")
 
 
+@pytest.mark.soak
+@pytest.mark.promise("A logical slot has the same pending changes after a failover and a switchover")
 @pytest.mark.parametrize("directory", ["snapshots", "mappings"])
 def test_the_comparison_fails_without_these_files(lakebase: LocalLakebase, directory: str) -> None:
     """Planted faults. PostgreSQL raises no error for either."""
@@ -243,35 +246,6 @@ def test_creation_and_drop_are_as_durable_as_a_commit(lakebase: LocalLakebase) -
     lakebase.export(exported)
     assert list((exported / "pg_replslot").iterdir()) == []
     shutil.rmtree(exported.parent)
-
-
-@pytest.mark.promise("A slot that keeps too much WAL becomes invalid, is reported, and stays until it is dropped")
-def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> None:
-    """A slot that vanished would be created anew by its consumer, which would skip the gap. `wal_level` is kept for it."""
-    create_slot(lakebase, "forgotten")
-    with as_superuser(lakebase) as connection:
-        assert value(connection, "show max_slot_wal_keep_size") != "-1"
-        connection.execute("alter system set max_slot_wal_keep_size = '16MB'")
-        connection.execute("select pg_reload_conf()")
-        # The postmaster begins a new session with the limit only after it has told the checkpointer.
-        wait_for("the limit", lambda: ask(lakebase, "show max_slot_wal_keep_size") == "16MB")
-        for _ in range(3):
-            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
-        connection.execute("checkpoint")
-        connection.execute("alter system reset max_slot_wal_keep_size")
-    wait_for("the condition", lambda: lakebase.condition("SlotsValid") == "False/SlotInvalid")
-    assert "more than max_slot_wal_keep_size" in lakebase.command("status", check=False).stdout.replace("\n", " ")
-
-    lakebase.change(postgres={"parameters": {**LOGICAL, "wal_level": "replica"}})
-    lakebase.up()
-
-    assert (
-        ask(lakebase, "select invalidation_reason from pg_replication_slots where slot_name = 'forgotten'")
-        == "wal_removed"
-    )
-    assert "wal_level = logical, more than declared" in lakebase.command("status", "--verbose").stdout
-    lakebase.change(postgres={"parameters": LOGICAL})
-    lakebase.up()
 
 
 @pytest.mark.promise("A role that is declared with replication may replicate physically")
@@ -401,6 +375,33 @@ def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path
             assert ids() == committed
 
 
+@pytest.mark.promise("A slot that keeps too much WAL becomes invalid, is reported, and stays until it is dropped")
+def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> None:
+    """A slot that vanished would be created anew by its consumer, which would skip the gap. `wal_level` is kept for it."""
+    create_slot(lakebase, "forgotten")
+    with as_superuser(lakebase) as connection:
+        assert value(connection, "show max_slot_wal_keep_size") != "-1"
+        connection.execute("alter system set max_slot_wal_keep_size = '16MB'")
+        connection.execute("select pg_reload_conf()")
+        # The postmaster begins a new session with the limit only after it has told the checkpointer.
+        wait_for("the limit", lambda: ask(lakebase, "show max_slot_wal_keep_size") == "16MB")
+        for _ in range(3):
+            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
+        connection.execute("checkpoint")
+        connection.execute("alter system reset max_slot_wal_keep_size")
+    wait_for("the condition", lambda: lakebase.condition("SlotsValid") == "False/SlotInvalid")
+    assert "more than max_slot_wal_keep_size" in lakebase.command("status", check=False).stdout.replace("\n", " ")
+
+    lakebase.change(postgres={"parameters": {**LOGICAL, "wal_level": "replica"}})
+    lakebase.up()
+
+    assert (
+        ask(lakebase, "select invalidation_reason from pg_replication_slots where slot_name = 'forgotten'")
+        == "wal_removed"
+    )
+    assert "wal_level = logical, more than declared" in lakebase.command("status", "--verbose").stdout
+
+
 @pytest.mark.promise("The safekeepers keep a logical slot's WAL until the slot is dropped")
 @pytest.mark.promise("A stalled consumer of a slot does not delay a stop")
 @without_replica
@@ -468,8 +469,6 @@ def test_a_stop_saves_the_slots_and_applies_their_limit(lakebase: LocalLakebase)
 
     assert ask(lakebase, "select wal_status from pg_replication_slots where slot_name = 'forgotten'") == "lost"
     assert pending(lakebase, "read") == []
-    lakebase.change(postgres={"parameters": LOGICAL})
-    lakebase.up()
 
 
 @pytest.mark.promise("A restored state has no logical slots, and an undo brings them back")
