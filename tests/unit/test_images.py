@@ -30,7 +30,8 @@ CC = 'while [ "$1" != -o ]; do shift; done; touch "$2"'
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
     """A minimal source tree with the script and fakes of the programs that the script calls."""
-    for file in ("scripts/images", "scripts/pgbouncer", "scripts/pgbouncer-preload", "engine/debian-14", "LICENSE"):
+    scripts = ("scripts/images", "scripts/pgbouncer", "scripts/pgbouncer-preload", "engine/debian-14")
+    for file in (*scripts, ".python-version", "LICENSE"):
         (tmp_path / file).parent.mkdir(exist_ok=True)
         shutil.copy(TOP / file, tmp_path / file)
     programs = tmp_path / "programs"
