@@ -183,7 +183,9 @@ class IcebergTable:
         manifests = self._write_manifests(schema, files, snapshot_id, sequence)
         listing = self.store.new_output(self.new_location("manifests", "avro"))
         with write_manifest_list(2, listing, snapshot_id, parent_id, sequence, "deflate") as writer:
-            writer.add_manifests(list(manifests))
+            # For an empty table, pyiceberg would write an Avro block without records, which DuckDB 2.0 refuses.
+            if manifests:
+                writer.add_manifests(list(manifests))
         snapshot = Snapshot.model_validate(
             {
                 "snapshot-id": snapshot_id,
