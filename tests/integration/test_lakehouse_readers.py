@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from zlib import crc32
 
+import pyarrow.parquet as pq
 import pytest
 from pyiceberg.avro.file import AvroFile
 from pyiceberg.manifest import ManifestEntry
@@ -14,12 +15,14 @@ from pyiceberg.table import StaticTable, update
 
 from lakebase_lakehouse.catalogs import VersionFiles
 from lakebase_lakehouse.lake_rows import Limits
+from lakebase_lakehouse.parquet_files import field_id_of
 from lakebase_testing.lake import in_clickhouse, in_lake, reader
 from lakebase_testing.mirror_scene import BRANCH, FaultyStore, Scene, Servers, scene, servers
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # A mirror that is dropped closes no files.
 
 _OLD_LAKE = Path(__file__).parents[1] / "compat/lakehouse/v1.tar.gz"
+_RESERVED_IDS_FROM = 2147483448
 
 
 @pytest.fixture(scope="module")
@@ -84,6 +87,13 @@ def test_query_as_of_an_earlier_time_gets_its_rows_or_an_error(world: Scene, has
     assert found == {1: [None] * 3, 2: [None] * 3, 7: [7] * 3, 13: [13] * 3}
 
 
+def test_empty_table_is_read_by_all_readers(world: Scene) -> None:
+    """Regression: its list of manifests had an Avro block without records, which DuckDB 2.0 refuses."""
+    world.run("create table t (id int)")
+
+    world.check_readers("t")
+
+
 def test_snapshots_name_what_they_do(world: Scene) -> None:
     """Regression: inserts were an `overwrite`, at which Spark's streaming reader fails."""
     world.run("create table t as select generate_series(1, 1000) id")
@@ -146,12 +156,12 @@ def test_lake_of_format_1_goes_on_and_becomes_readable_for_clickhouse(
                  alter table old add day date; delete from old where id < 15""")
     old = str(world.metadata("old"))
     _pass_off_as_mirror_of(world, Path(old))
-    with pytest.raises(Exception, match="field_id 2147483000"):
-        in_clickhouse(old, iceberg_tolerate_conflicting_manifest_schemas=1)
+    assert _unreserved_ids(old) == {2147483000, 2147483001, 2147483002}
     world.restart()
 
     world.check_readers("old")
 
+    assert _unreserved_ids(world.report("old").metadata) == set()
     before, after = StaticTable.from_metadata(old), _table(world, "old")
     assert (after.metadata.table_uuid, after.schema()) == (before.metadata.table_uuid, before.schema())
     assert in_lake(old)[1].total() == 86
@@ -162,6 +172,14 @@ def test_lake_of_format_1_goes_on_and_becomes_readable_for_clickhouse(
     world.restart()
     world.check_readers("old")
     assert ["deletes" in it.name for it in set(world.directory("old").glob("data/*")) - files] == [True]
+
+
+def _unreserved_ids(metadata: str) -> set[int]:
+    """Returns the field IDs in data files that are neither in the schema nor reserved by Iceberg: ClickHouse 26.11 refuses them."""
+    table = StaticTable.from_metadata(metadata)
+    files = (task.file.file_path.removeprefix("file://") for task in table.scan().plan_files())
+    found = {field_id_of(field) for file in files for field in pq.ParquetFile(file).schema_arrow}
+    return {it for it in found if table.schema().highest_field_id < it < _RESERVED_IDS_FROM}
 
 
 def _pass_off_as_mirror_of(world: Scene, metadata: Path) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from itertools import combinations
 
 import pyarrow.parquet as pq
 import pytest
@@ -581,18 +582,21 @@ def test_table_that_was_deleted_in_the_lake_comes_back(world: Scene, statement: 
 @pytest.mark.promise("`lakehouse verify` finds a damaged table, which is then copied again")
 def test_verify_finds_damage_and_repairs_it(world: Scene) -> None:
     """First a data file gets the contents of another with the same size and row count, then it is lost."""
-    world.run("create table a as select 1 as id; create table b as select 2 as id")
+    names = "abcde"
+    world.run("; ".join(f"create table {name} as select {n} as id" for n, name in enumerate(names)))
     world.settle()
-    (damaged,), (other,) = (world.directory(name).glob("data/*") for name in "ab")
-    shutil.copy(other, damaged)
-    assert [it.problem for it in world.mirror.verify()] == ["values differ; it is copied again", "", ""]
-    assert (world.report("a").state, world.report("a").position) == (TableState.COPYING, 0)
-    other.unlink()
+    files = {name: next(world.directory(name).glob("data/*")) for name in names}
+    # The checksums of pages are stored with a variable length, so not any two of these files have one size.
+    a, b = next((a, b) for a, b in combinations(names, 2) if files[a].stat().st_size == files[b].stat().st_size)
+    shutil.copy(files[b], files[a])
+    assert world.verdicts() == {a: "values differ; it is copied again"}
+    assert (world.report(a).state, world.report(a).position) == (TableState.COPYING, 0)
+    files[b].unlink()
 
-    assert [it.problem[:23] for it in world.mirror.verify()] == ["", "the lake cannot be read", ""]
+    assert {name: problem[:23] for name, problem in world.verdicts().items()} == {b: "the lake cannot be read"}
 
-    world.check("a")
-    world.check("b")
+    world.check(a)
+    world.check(b)
 
 
 def test_verify_reports_damage_that_a_new_process_meets_first(world: Scene) -> None:

@@ -46,7 +46,7 @@ def allow_s3(variables: Mapping[str, str] = os.environ) -> None:
 
 def in_lake(location: str, where: str = "true") -> Contents:
     """Returns a table of the lake. location: its directory, or a file of its metadata."""
-    return _contents(reader().execute(f"select * from iceberg_scan(?) where {where}", [location]).to_arrow_table())
+    return _contents(reader().sql(f"select * from iceberg_scan(?) where {where}", params=[location]).to_arrow_table())
 
 
 def in_pyiceberg(metadata: str) -> Contents:
