@@ -35,7 +35,9 @@ class StatusServer:
     async def beside(self, work: Awaitable[None]) -> None:
         """Serves until the work is done. Without the socket, as on a full disk, the command does without the operator."""
         try:
-            server = await asyncio.start_unix_server(self._serve, sock=_bound(self._directory.supervisor.status_socket))
+            listener = _bound(self._directory.supervisor.status_socket)
+            # The socket's name leads through a closed descriptor, whose number may come to stand for another directory.
+            server = await asyncio.start_unix_server(self._serve, sock=listener, cleanup_socket=False)
         except OSError as error:
             _log.info("`status` will be slower, because its socket cannot be made: %s", error)
             await work
