@@ -37,7 +37,7 @@ def list_lakebases(*, as_json: bool) -> None:
     rows = [_HEADINGS, *map(_row, entries)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        print("  ".join(map(str.ljust, row, widths, strict=False)).rstrip())
+        print("  ".join(map(str.ljust, row, widths, strict=True)).rstrip())
 
 
 def _entry(root: Path, running: set[Path]) -> _Entry:

@@ -56,7 +56,7 @@ def branch_table(branches: Sequence[ListedBranch]) -> RenderableType:
     header = ("branch", "state", "parent", "as of", "expires", "on disk" if is_local else "in object storage")
     rows = [header, *(_cells(it, it.disk_bytes if is_local else it.row.alone_bytes) for it in branches)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
+    lines = ["  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows]
     styles = ["dim", *(_STYLES.get(branch.activity, "yellow") for branch in branches)]
     notes = [Text(f"{it.row.name}: {it.row.note}", style="yellow") for it in branches if it.row.note]
     return Group(*(Text(line, style=style) for line, style in zip(lines, styles, strict=True)), *notes)

@@ -42,7 +42,7 @@ def branch_tree(branches: tuple[BranchRow, ...]) -> RenderableType:
     """Renders one line for each branch, indented below its parent. Lines are never cut, so that names can be copied."""
     rows = [("branch", "state", "parent", "as of", "expires", "in object storage"), *map(_cells, branches)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
+    lines = ["  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows]
     styles = ["dim", *(_STYLES.get(branch.state, _BUSY) for branch in branches)]
     notes = [Text(f"{branch.name}: {branch.note}", style=_BUSY) for branch in branches if branch.note]
     return Group(*(Text(line, style=style) for line, style in zip(lines, styles, strict=True)), *notes)

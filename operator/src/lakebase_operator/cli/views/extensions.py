@@ -28,5 +28,5 @@ def print_extensions(major: int, states: Mapping[str, tuple[str, str]], advice: 
     ]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for row in table:
-        print("  ".join(map(str.ljust, row, widths, strict=False)).rstrip())
+        print("  ".join(map(str.ljust, row, widths, strict=True)).rstrip())
     print(f"These are Debian's packages for PostgreSQL {major}; contrib is always there. {advice}")

@@ -60,7 +60,7 @@ def past_branches(
     parents: for each moment, the lakebase or branch whose history has it; by default the target.
     """
     with ThrowAways(target, person, seconds, lifetime) as branches:
-        declared = list(map(branches.declare, parents or [target] * len(moments), moments, strict=False))
+        declared = list(map(branches.declare, parents or [target] * len(moments), moments, strict=True))
         yield list(map(branches.ready, declared))
 
 

@@ -192,7 +192,7 @@ class _Search:
         plans = [self._plan(stage, findings) for stage, findings in enumerate(kept.findings)]
         if (rows := kept.rows(superuser, plans)) is None:
             return None
-        mistakes = list(map(Mistake, self.timelines, kept.findings, plans, rows, strict=False))
+        mistakes = list(map(Mistake, self.timelines, kept.findings, plans, rows, strict=True))
         return [set_aside(superuser, it, self.own) for it in mistakes] if self.own else mistakes
 
     def in_past(self) -> list[Mistake]:
