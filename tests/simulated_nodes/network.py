@@ -3,7 +3,6 @@
 Loopback would not do: the API server refuses loopback addresses in endpoints, and assigns Service addresses itself.
 """
 
-import ctypes
 import os
 import socket
 import subprocess
@@ -12,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
 from typing import Self
 
-_CLONE_NEWNET = 0x40000000
 BACKLOG = 4096
 """The listen backlog, large because a thousand lakebases are polled at once.
 
@@ -40,7 +38,7 @@ class Network:
         """Returns a socket of this process that listens on all addresses of the namespace."""
 
         def make() -> socket.socket:
-            _call("setns", self._file, _CLONE_NEWNET)
+            os.setns(self._file, os.CLONE_NEWNET)
             return socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True, backlog=BACKLOG)
 
         return _aside(make)
@@ -58,14 +56,7 @@ def _aside[T](work: Callable[[], T]) -> T:
 
 
 def _make() -> int:
-    _call("unshare", _CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)
     for command in ("link set lo up", "route add local 0.0.0.0/0 dev lo", "-6 route add local fd00::/16 dev lo"):
         subprocess.run(["ip", *command.split()], check=True)
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-
-
-def _call(name: str, *arguments: int) -> None:
-    """Calls a libc function. `os.unshare` and `os.setns` exist only from Python 3.12."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    if getattr(libc, name)(*arguments) != 0:
-        raise OSError(ctypes.get_errno(), f"{name}: {os.strerror(ctypes.get_errno())}")

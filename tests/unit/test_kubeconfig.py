@@ -152,21 +152,14 @@ async def ask_both() -> None:
 def test_an_authority_without_key_identifiers_is_trusted(
     where: Callable[[Path, int, pytest.MonkeyPatch], None], authority: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: Python 3.13 verifies certificates strictly, so on EKS the operator was ready but could reach nothing."""
-    plain = ssl.create_default_context
-
-    def strict(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSLContext:
-        """`ssl.create_default_context` as in Python 3.13."""
-        context = plain(cafile=cafile, cadata=cadata)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", strict)
+    """Regression: Python verifies certificates strictly, so on EKS the operator was ready but could reach nothing."""
 
     async def whole() -> None:
         async with api_server(authority) as server:
             with pytest.raises(ssl.SSLCertVerificationError, match="Key Identifier"):
-                await asyncio.open_connection("127.0.0.1", server.port, ssl=strict(cafile=str(authority / "ca.crt")))
+                await asyncio.open_connection(
+                    "127.0.0.1", server.port, ssl=ssl.create_default_context(cafile=str(authority / "ca.crt"))
+                )
             where(authority, server.port, monkeypatch)
             await ask_both()
 

@@ -11,9 +11,9 @@ import asyncio
 import base64
 import logging
 import math
+import sys
 import time
 from collections.abc import Callable, Iterable
-from functools import lru_cache
 from http import HTTPStatus
 from typing import cast
 
@@ -321,17 +321,10 @@ def _identity(found: Object) -> Object:
 def _with_shared_texts(value: object) -> object:
     """Returns a copy of parsed JSON whose keys and frequent texts exist once. That saves more than half of the cache's memory."""
     if isinstance(value, dict):
-        return {_shared(key): _with_shared_texts(part) for key, part in cast("Object", value).items()}
+        return {sys.intern(key): _with_shared_texts(part) for key, part in cast("Object", value).items()}
     if isinstance(value, list):
         return [*map(_with_shared_texts, cast("list[object]", value))]
-    return _shared(value) if isinstance(value, str) else value
-
-
-# Not `sys.intern`: Python 3.12 never frees what that returns, and versions and UIDs keep coming.
-@lru_cache(maxsize=4096)
-def _shared(text: str) -> str:
-    """Returns an equal text that was seen recently, or else this one."""
-    return text
+    return sys.intern(value) if isinstance(value, str) else value
 
 
 def _selector(kind: str) -> str:
