@@ -12,6 +12,7 @@ from pydantic import BaseModel, BeforeValidator, TypeAdapter, ValidationError
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.quantities import Lsn, parse_lsn
 from lakebase_operator.api.status import Identity
+from lakebase_operator.file_presence import is_directory, is_present
 from lakebase_operator.plan.model import ClusterDescription, StoreAnswer
 from lakebase_operator.plan.reports import ShardRange, StorageTrouble, StoredShardMap
 from lakebase_operator.platform import admin_replies
@@ -83,7 +84,7 @@ class _Store:
         """Returns the text of `cluster.json`; None if the store has no such lakebase."""
         root = self._root
         try:
-            if root and not branch and not await asyncio.to_thread((root / cluster / "branch-lists").exists):
+            if root and not branch and not await asyncio.to_thread(is_present, root / cluster / "branch-lists"):
                 # A missing root counts as an empty store, although a volume that is not mounted looks the same.
                 return await asyncio.to_thread((root / cluster / "cluster.json").read_text)
             return await self._inspect("lakebase", cluster, branch)
@@ -122,14 +123,14 @@ class _Store:
 
 def _read_newest(maps: Path) -> str | None:
     # Other names belong to objects that are still being written.
-    found = [path for path in maps.iterdir() if re.fullmatch("[0-9a-f]{16}", path.name)] if maps.exists() else []
+    found = [path for path in maps.iterdir() if re.fullmatch("[0-9a-f]{16}", path.name)] if is_present(maps) else []
     return max(found).read_text() if found else None
 
 
 def clusters_in(url: str) -> list[str]:
     """Returns the UUIDs of all lakebases in a directory of objects; nothing for other stores."""
     root = Path(url.removeprefix("file://"))
-    if not url.startswith("file://") or not root.is_dir():
+    if not url.startswith("file://") or not is_directory(root):
         return []
     return sorted(path.parent.name for path in root.glob("*/cluster.json"))
 

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from lakebase_operator.api.pooler import CONSOLE, MAJOR_LINE
 from lakebase_operator.api.proxy import PAUSE_ANSWER_MS, PAUSE_LEASE_MS, PoolerReport, PoolerState
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.proxy.config import Config, PoolerConfig
 from lakebase_operator.proxy.console import Console, ConsoleError, Row
@@ -130,7 +131,7 @@ class PgBouncer:
             self._process = None
         try:
             if self._process is None:
-                if self._password_file and not Path(self._password_file).exists():  # noqa: ASYNC240  # A local file.
+                if self._password_file and not is_present(Path(self._password_file)):
                     # The operator writes the file when it creates the role.
                     return
                 await self._start()

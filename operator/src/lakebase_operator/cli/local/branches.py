@@ -13,6 +13,7 @@ from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import DOWN, BranchUse, FoundBranch
 from lakebase_operator.cli.verbs.branch import await_ready
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.branch_homes import is_deleted
 from lakebase_operator.platform.local.branches import change_branch, create_branch, delete_branch, read_branch
@@ -42,8 +43,9 @@ def check_branches(directory: Directory, lakebase: str, manifests: Sequence[Bran
                 f"branch {name}: spec.cluster: the lakebase in {directory.root} is named {lakebase}, "
                 f"not {spec.cluster}: set spec.cluster to {lakebase}"
             )
-        is_new = not directory.of_branch(name).home.exists()
-        if is_new and spec.parent and spec.parent not in by_name and not directory.of_branch(spec.parent).home.exists():
+        is_new = not is_present(directory.of_branch(name).home)
+        needs_parent = is_new and spec.parent and spec.parent not in by_name
+        if needs_parent and not is_present(directory.of_branch(spec.parent).home):
             raise NotReady(
                 f"branch {name}: spec.parent: there is no branch {spec.parent}: create that branch first, or remove spec.parent"
             )
@@ -111,13 +113,13 @@ class LocalBranches:
     def find(self, name: str) -> FoundBranch | None:
         """Returns the declared branch of this name; one with damaged files has no status, and can still be deleted."""
         own = self._directory.of_branch(name)
-        if not own.home.exists() or is_deleted(own):
+        if not is_present(own.home) or is_deleted(own):
             return None
         try:
             stored, written = read_branch(own), read_status(own)
         except FileDamaged, StatusUnreadable:
             self._uids.pop(name, None)
-            return FoundBranch(self.lakebase, 0, None) if own.home.exists() else None
+            return FoundBranch(self.lakebase, 0, None) if is_present(own.home) else None
         meta = stored.manifest.metadata
         self._uids[name] = meta.uid
         status = written.status if written is not None else None

@@ -6,6 +6,7 @@ from lakebase_operator.api.allowed_changes import check_change, check_settings, 
 from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.api.stream import STANDBY_PHASE
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import (
@@ -26,7 +27,7 @@ def declare(directory: Directory, declared: LakebaseCluster) -> int:
     """
     check_operator_version(directory)
     generation = 1
-    if directory.manifest_file.exists():
+    if is_present(directory.manifest_file):
         known = read_manifest(directory)
         if "fenced" not in declared.spec.model_fields_set:
             # As with `kubectl apply`, a manifest that omits `fenced` does not release a fence.
@@ -70,7 +71,7 @@ def _forbidden_changes(directory: Directory, before: ClusterSpec, after: Cluster
 
 def check_new_settings(directory: Directory, declared: LakebaseCluster) -> None:
     """Raises: NotReady if the manifest adds a setting that would have no effect, or that evades `maxLoss`."""
-    known = read_manifest(directory).spec if directory.manifest_file.exists() else None
+    known = read_manifest(directory).spec if is_present(directory.manifest_file) else None
     if problems := check_settings(known, declared.spec):
         raise NotReady("\n".join(problems))
 

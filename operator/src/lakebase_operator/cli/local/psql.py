@@ -8,6 +8,7 @@ from pathlib import Path
 from lakebase_operator import naming
 from lakebase_operator.cli.foreground import run_in_foreground
 from lakebase_operator.cli.local.dsn import find_login
+from lakebase_operator.file_presence import is_directory
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.running import is_stopped
@@ -92,7 +93,7 @@ def _certificate(directory: Directory, user: str) -> dict[str, str]:
     from lakebase_operator.resources.client_tls import certificate_name
 
     files = directory.secrets / naming.client_certificate(directory.settings().name, certificate_name(user))
-    return {"PGSSLCERT": str(files / "tls.crt"), "PGSSLKEY": str(files / "tls.key")} if files.is_dir() else {}
+    return {"PGSSLCERT": str(files / "tls.crt"), "PGSSLKEY": str(files / "tls.key")} if is_directory(files) else {}
 
 
 def _as_superuser(directory: Directory, program: str, passed_on: tuple[str, ...], environment: dict[str, str]) -> int:

@@ -27,6 +27,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.target import ComputeDisk, PageServerShell, Target, living, no_standby
 from lakebase_operator.cli.views.backups import backups_json
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.naming import lakehouse, page_server
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
@@ -241,7 +242,7 @@ class LocalTarget(Target):
         if (
             not self._directory.branch
             or not re.fullmatch(rf"{self.name}-\d+", name)
-            or not self._directory.member(name).exists()
+            or not is_present(self._directory.member(name))
         ):
             raise CommandFailed(f"{name} was not killed: it is not a compute of a branch named {self.name}")
         procfs.send(running(self._directory, name)[1], signal.SIGKILL)

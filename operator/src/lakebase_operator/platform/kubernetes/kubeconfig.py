@@ -26,6 +26,7 @@ from kubernetes.aio.client.rest import RESTClientObject
 from kubernetes.aio.config import ConfigException
 from kubernetes.aio.config.incluster_config import InClusterConfigLoader
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform.kubernetes.https_proxy import proxy_for
 
 _ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -51,7 +52,7 @@ class Access:
         self, configuration: Configuration, namespace: str, impersonation: Sequence[tuple[str, str]] = ()
     ) -> None:
         """configuration: the official client's; namespace: the pod's or the context's; impersonation: its HTTP headers."""
-        # Python 3.13's strict verification rejects some real authorities: that of EKS has no key identifiers, and that of
+        # Python's strict verification rejects some real authorities: that of EKS has no key identifiers, and that of
         # MicroK8s no key usage.
         configuration.disable_strict_ssl_verification = True
         self.configuration = configuration
@@ -105,7 +106,7 @@ def find_access() -> Access:
     try:
         if files:
             return _from_kubeconfig(files)
-        if os.environ.get("KUBERNETES_SERVICE_HOST") and (_ACCOUNT / "token").exists():
+        if os.environ.get("KUBERNETES_SERVICE_HOST") and is_present(_ACCOUNT / "token"):
             configuration = Configuration()
             loader = InClusterConfigLoader(_ACCOUNT / "token", _ACCOUNT / "ca.crt")
             loader.load_and_set(configuration)  # pyright: ignore[reportUnknownMemberType]  # The client library is untyped here.

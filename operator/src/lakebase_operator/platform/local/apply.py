@@ -13,6 +13,7 @@ from pathlib import Path
 
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.proxy import Target
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.plan.branch_model import DatabaseReply
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import (
@@ -163,7 +164,7 @@ class Applier:
         """Creates an empty volume if the member has none. The identity file is written last, and marks the volume complete."""
         volume = self._directory.volume(name)
         identity = volume / "identity"
-        if identity.exists():
+        if is_present(identity):
             return
         make_way(volume / "data", for_others=self._postgres_group(role) is not None)
         write_durably(identity, f"{uuid.uuid4()}\n")

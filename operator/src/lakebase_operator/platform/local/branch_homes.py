@@ -3,6 +3,7 @@
 import os
 from pathlib import Path
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.naming import check_cluster_name
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
@@ -22,7 +23,7 @@ def branch_names(directory: Directory) -> list[str]:
 
 def all_branches(directory: Directory) -> list[Directory]:
     """Returns the directories of all branches; none in a lakebase that an earlier release started last. Raises: OSError."""
-    return [directory.of_branch(name) for name in branch_names(directory)] if directory.branches.exists() else []
+    return [directory.of_branch(name) for name in branch_names(directory)] if is_present(directory.branches) else []
 
 
 def existing_branch(directory: Directory, name: str) -> Directory:
@@ -36,8 +37,7 @@ def existing_branch(directory: Directory, name: str) -> Directory:
 
 def is_deleted(directory: Directory) -> bool:
     """Whether the user has deleted the branch for certain."""
-    # Unlike Path.exists, os.access does not raise when permission is denied.
-    return os.access(directory.home / DELETED, os.F_OK)
+    return (directory.home / DELETED).exists()
 
 
 def operator_wake(directory: Directory) -> Path:

@@ -19,6 +19,7 @@ from pathlib import Path
 from lakebase_operator.api.allowed_changes import check_branch_change, check_branch_settings
 from lakebase_operator.api.branch import BRANCHES_MAX, Branch
 from lakebase_operator.api.manifest import ManifestError, parse_branch
+from lakebase_operator.file_presence import is_directory, is_present
 from lakebase_operator.naming import pooler_service
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.branch_homes import (
@@ -62,7 +63,7 @@ def allow_branches(host: Directory) -> None:
 
     Raises: NotReady if the lakebase has branches, which an empty directory would delete; OSError.
     """
-    if host.branches.is_dir():
+    if is_directory(host.branches):
         return
     try:
         stored = read_status(host)
@@ -171,7 +172,7 @@ def change_branch(directory: Directory, known: StoredBranch, manifest: Branch) -
     metadata = manifest.metadata.model_copy(update={"uid": before.metadata.uid, "generation": generation})
     stored = StoredBranch(manifest.model_copy(update={"metadata": metadata}), known.created_ms)
     with locked(directory.branches):
-        if not directory.home.exists() or is_deleted(directory) or read_branch(directory) != known:
+        if not is_present(directory.home) or is_deleted(directory) or read_branch(directory) != known:
             raise NotReady(f"another command has changed or deleted the branch {directory.branch}: try again")
         _write(directory, stored)
     announce(directory)
@@ -184,7 +185,7 @@ def delete_branch(directory: Directory, uid: str = "") -> None:
     Raises: FileDamaged only with `uid`; OSError.
     """
     with locked(directory.branches):
-        if directory.home.exists() and (not uid or read_branch(directory).manifest.metadata.uid == uid):
+        if is_present(directory.home) and (not uid or read_branch(directory).manifest.metadata.uid == uid):
             write_durably(directory.home / DELETED, "")
     announce(directory)
 

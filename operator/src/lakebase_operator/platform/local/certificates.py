@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.certificate_validity import hosts_in, lifetime
 from lakebase_operator.platform.local.directory import Directory, Settings
@@ -36,7 +37,7 @@ class Authority:
         not rotated.
         """
         found = {name: validity_of(self._files(name)[0]) for name in members}
-        can_ask = (self._directory / "ca.pem").exists() and self._is_current(OPERATOR)
+        can_ask = is_present(self._directory / "ca.pem") and self._is_current(OPERATOR)
         due = {name for name, it in found.items() if not (can_ask and _is_usable(it, self._files(name)[1]))}
         return Certificates({name: 1000 * it[1] for name, it in found.items() if it is not None}), due
 
@@ -56,7 +57,7 @@ class Authority:
         Raises: ProgramFailed, OSError.
         """
         async with self._lock:
-            if not (self._directory / "ca.pem").exists():
+            if not is_present(self._directory / "ca.pem"):
                 # Certificates of an earlier authority would be rejected under the new one.
                 self.forget()
                 await self._ca("init", "--cluster", cluster)
@@ -95,7 +96,7 @@ class Authority:
         if self._is_current(name) and hosts_in(self._files(name)[0].read_text()) - {*own} == hosts.keys() - own:
             return
         key = self._directory / "ca.key"
-        if not key.exists():
+        if not is_present(key):
             # Without its key, do not make a new authority: running members trust only the current one, and would lock the
             # operator out.
             raise ProgramFailed(
@@ -114,7 +115,7 @@ class Authority:
 
 def _is_usable(validity: tuple[int, int] | None, key: Path) -> bool:
     # The two files are not written atomically: if either is missing, the pair is issued again.
-    return validity is not None and key.exists() and validity[0] <= time.time() < validity[1]
+    return validity is not None and is_present(key) and validity[0] <= time.time() < validity[1]
 
 
 def validity_of(certificate: Path) -> tuple[int, int] | None:

@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 from lakebase_operator import naming
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.plan.roles_model import SetClientCertificate
 from lakebase_operator.platform.java_keystore import keystore
 from lakebase_operator.platform.local.certificates import validity_of
@@ -36,7 +37,7 @@ class ClientCertificates:
             # Another user than the lakebase's may ask for the status.
             return {}
         places = {match[1]: self._directory / match[0] for match in matches}
-        return {name: self._due_ms(place) for name, place in places.items() if (place / _MARK).exists()}
+        return {name: self._due_ms(place) for name, place in places.items() if is_present(place / _MARK)}
 
     async def set(self, step: SetClientCertificate) -> None:
         """Carries out the step. Raises: ProgramFailed, ValueError, OSError."""
@@ -49,7 +50,7 @@ class ClientCertificates:
             remove(draft)
             draft.mkdir(mode=0o700)
             await self._issue(common_name(step.name), draft)
-            if not target.exists():
+            if not is_present(target):
                 draft.rename(target)
                 return
             # The certificate comes last: until it is replaced, the renewal stays due.
@@ -82,4 +83,4 @@ class ClientCertificates:
             is_current = read_bytes(place / "ca.crt") == read_bytes(self._authority / "ca.pem")
         except FileNotFoundError:
             return 0
-        return 1000 * validity[1] if validity and is_current and (place / "tls.key").exists() else 0
+        return 1000 * validity[1] if validity and is_current and is_present(place / "tls.key") else 0

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.naming import page_server
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.branch_homes import all_branches
@@ -142,7 +143,7 @@ def _detach_objects(directory: Directory) -> None:
         # Running members would keep writing to the old location.
         return
     new = directory.root / "objects"
-    if not (new.exists() and new.samefile(old)):
+    if not (is_present(new) and new.samefile(old)):
         _copy_objects(directory, old / cluster)
         print(f"{directory.root} has its pages in a place of its own now, and not in {old} any more")
     # The URL changes even if both paths are the same directory (a bind mount), because the old path may disappear.

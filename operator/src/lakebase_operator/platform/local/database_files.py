@@ -6,6 +6,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from lakebase_operator.api.database import DATABASES_MAX, Database
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.plan.roles_model import Tenant, label
 from lakebase_operator.platform.local.files import FileDamaged, read_json, write_durably
 from lakebase_operator.postgres.login import Login, draw_password
@@ -38,16 +39,16 @@ class DatabaseFiles:
         """
         file = self.file(database)
         self._directory.mkdir(mode=0o700, exist_ok=True)
-        if not file.exists() and len(self._files()) >= DATABASES_MAX:
+        if not is_present(file) and len(self._files()) >= DATABASES_MAX:
             raise FileDamaged(f"a lakebase takes at most {DATABASES_MAX} Databases: remove a file of {self._directory}")
-        password = _read(file)[1] if file.exists() else draw_password()
+        password = _read(file)[1] if is_present(file) else draw_password()
         _write(file, Login(host, port, database.name, password, database.name))
         return _read(file)[0]
 
     def declared(self, database: Database) -> Tenant | None:
         """Returns a Database's entry if it was declared like this before. Raises: FileDamaged, NoPassword, OSError."""
         file = self.file(database)
-        tenant = _read(file)[0] if file.exists() else None
+        tenant = _read(file)[0] if is_present(file) else None
         return tenant if tenant is not None and tenant.name == database.name else None
 
     def move(self, host: str, port: int) -> None:
@@ -69,9 +70,8 @@ class DatabaseFiles:
         return tuple(tenant for tenant, _ in found)
 
     def _files(self) -> list[Path]:
-        return (
-            sorted(it for it in self._directory.iterdir() if it.suffix == ".json") if self._directory.exists() else []
-        )
+        found = self._directory.iterdir() if is_present(self._directory) else ()
+        return sorted(it for it in found if it.suffix == ".json")
 
 
 def _write(file: Path, login: Login) -> None:

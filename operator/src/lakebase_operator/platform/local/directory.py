@@ -33,6 +33,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.listening import bound_socket
 from lakebase_operator.naming import MEMBER_ENDS, compute, pooler
 from lakebase_operator.platform.local import invocation
@@ -125,8 +126,7 @@ class Directory:
         """
         found = cls(path)
         before = Path(found.settings().root) if found.exists else found.root
-        # Unlike Path.exists, os.access does not raise when permission is denied.
-        return cls(before) if os.access(before, os.F_OK) and before.samefile(path) else found
+        return cls(before) if before.exists() and before.samefile(path) else found
 
     def __init__(self, root: Path, branch: str = "", host: Directory | None = None) -> None:
         """branch and host: for `of_branch`."""
@@ -189,13 +189,13 @@ class Directory:
     @property
     def exists(self) -> bool:
         """Whether a lakebase was created here."""
-        return self.settings_file.exists()
+        return is_present(self.settings_file)
 
     @property
     def up(self) -> str:
         """The `up` command for this directory, for messages. Without `--dir` it would create another lakebase."""
         # A user of `lakebase up` may have no file, and needs one only if the stored manifest is lost.
-        needs_file = not invocation.is_short() or (self.exists and not self.manifest_file.exists())
+        needs_file = not invocation.is_short() or (self.exists and not is_present(self.manifest_file))
         return f"`{invocation.command()} up{' -f FILE' if needs_file else ''} --dir {quote(str(self.root))}`"
 
     @property
@@ -206,7 +206,7 @@ class Directory:
     def cluster(self) -> str:
         """Returns the UUID of the lakebase that is here; empty: there is none, or it has no authority yet."""
         path = self.authority / "cluster"
-        return path.read_text().strip() if path.exists() else ""
+        return path.read_text().strip() if is_present(path) else ""
 
     def check_unused(self) -> None:
         """Checks that the directory holds no foreign files, which the lakebase's might replace.

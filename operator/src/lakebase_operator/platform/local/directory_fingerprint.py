@@ -8,6 +8,7 @@ import os
 import subprocess
 from pathlib import Path
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform.local.files import write_durably
 
 # The witness file is never modified. Its ctime is set by the kernel, and no copying tool can preserve it.
@@ -18,7 +19,7 @@ _CHANGED = " changed "
 
 def make_mark(root: Path) -> str:
     """Returns a directory's mark, creating the witness file if needed. Raises: OSError."""
-    if not (root / WITNESS).exists():
+    if not is_present(root / WITNESS):
         write_durably(root / WITNESS, _WITNESS_TEXT)
     return mark_of(root)
 
@@ -34,7 +35,7 @@ def mark_of(root: Path) -> str:
     if found.returncode != 0:
         raise OSError(errno.EIO, found.stderr.strip(), os.fspath(root))
     witness = root / WITNESS
-    return found.stdout.strip() + (f"{_CHANGED}{witness.stat().st_ctime_ns}" if witness.exists() else "")
+    return found.stdout.strip() + (f"{_CHANGED}{witness.stat().st_ctime_ns}" if is_present(witness) else "")
 
 
 def is_same(before: str, now: str) -> bool:

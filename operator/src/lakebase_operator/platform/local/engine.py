@@ -12,6 +12,7 @@ from functools import cache
 from pathlib import Path
 
 from lakebase_operator.api.engine_config import OLDEST_MINORS, POSTGRES_MAJOR
+from lakebase_operator.file_presence import is_regular_file
 from lakebase_operator.platform.local.added_extensions import AddedExtensions
 from lakebase_operator.platform.local.installation import (
     engine_advice,
@@ -89,7 +90,7 @@ def find_engine(major: int | None = None) -> Engine:
     _check_kernel()
     lakebase = _program("lakebase", os.environ.get("LAKEBASE_BIN", engine_directory()), engine_advice())
     library = Path(os.environ.get("LAKEBASE_VFS") or library_of(Path(lakebase)))
-    if not library.is_file():
+    if not is_regular_file(library):
         raise NotReady(f"{library} does not exist: {engine_advice()}")
     bin_dir = find_postgres(major)
     _run([lakebase, "--version"])

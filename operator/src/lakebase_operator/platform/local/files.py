@@ -12,6 +12,7 @@ from functools import cache, lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform.local.plain_records import from_plain
 
 # pydantic is imported where it is used: loading it would double the time of `dsn`, and the start of the supervisor.
@@ -156,7 +157,7 @@ class _ParsedFiles:
     def place(self, path: str, parse: object) -> dict[bytes, Any]:
         """Returns the place for one file and parser."""
         if len(self._places) > self._sweep_at:
-            # Nothing reads the files of a deleted branch again. Unlike Path.exists, os.access never raises.
+            # Nothing reads the files of a deleted branch again.
             self._places = {key: it for key, it in self._places.copy().items() if os.access(key[0], os.F_OK)}
             self._sweep_at = len(self._places) + _PARSED_FILES_SLACK
         return self._places.setdefault((path, parse), {})
@@ -221,7 +222,7 @@ def remove_tree(directory: Path) -> None:
 
 def last_line(log: Path) -> str:
     """Returns the last line of a log, cut to a bearable length."""
-    if not log.exists():
+    if not is_present(log):
         return "there is no log"
     with log.open("rb") as file:
         file.seek(max(0, log.stat().st_size - _LOG_BYTES))

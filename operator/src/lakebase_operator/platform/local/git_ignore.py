@@ -4,6 +4,7 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform.local.files import write_durably
 
 _HEADING = "# Written by `lakebase up`: data, keys and passwords do not belong into git."
@@ -41,4 +42,4 @@ def keep_out_of_git(root: Path, own: Collection[str]) -> None:
 
 def _lines(root: Path) -> list[str]:
     path = root / ".gitignore"
-    return path.read_text(errors="replace").splitlines() if path.exists() else []
+    return path.read_text(errors="replace").splitlines() if is_present(path) else []

@@ -83,8 +83,7 @@ def users_directories() -> list[Path]:
 
 
 def _has_lakebase(root: Path) -> bool:
-    # Unlike Path.exists, os.access does not raise when permission is denied.
-    return os.access(root / _SETTINGS, os.F_OK)
+    return (root / _SETTINGS).exists()
 
 
 def _is_own(root: Path) -> bool:

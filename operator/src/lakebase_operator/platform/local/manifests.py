@@ -9,6 +9,7 @@ from lakebase_operator.api.database import Database
 from lakebase_operator.api.lakehouse import Lakehouse, LakeStorage
 from lakebase_operator.api.manifest import ManifestError, read_cluster, read_databases, read_manifests
 from lakebase_operator.api.object_storage import ObjectStorage, check_object_storage
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady, find_engine
 from lakebase_operator.platform.local.state_files import read_manifest
@@ -62,7 +63,7 @@ class Wish:
         """Returns the manifest with an object storage: the one that was declared before, or else `url`."""
         if self.storage_url is not None:
             return self.manifest
-        is_declared = directory.manifest_file.exists()
+        is_declared = is_present(directory.manifest_file)
         storage = read_manifest(directory).spec.object_storage if is_declared else ObjectStorage(url=url)
         spec = self.manifest.spec.model_copy(update={"object_storage": storage})
         return self.manifest.model_copy(update={"spec": spec})

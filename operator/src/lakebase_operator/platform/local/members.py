@@ -15,6 +15,7 @@ from enum import StrEnum
 from functools import cache
 from pathlib import Path
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform.local.confinement import Confinement
 from lakebase_operator.platform.local.files import below, publish, read_as, remove_durably, write_durably
 from lakebase_operator.platform.local.wake import wake
@@ -160,7 +161,7 @@ class MemberFiles:
 
     def is_held(self, name: str) -> bool:
         """Whether the member is on hold."""
-        return (self.wanted / f"{name}.hold").exists()
+        return is_present(self.wanted / f"{name}.hold")
 
     def wanted_member(self, name: str) -> WantedMember | None:
         """Returns how the member is to run; None if it is not wanted.

@@ -8,6 +8,7 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
+from lakebase_operator.file_presence import is_directory
 from lakebase_operator.platform.local.directory import OWN_NAMES, Directory, owner_of
 from lakebase_operator.platform.local.files import remove
 from lakebase_operator.platform.local.git_ignore import has_lines_of_user, is_all_ignored
@@ -93,7 +94,7 @@ def _own_names_below(directory: Directory) -> dict[Path, str]:
 
 def _remove_from(place: Path, pattern: str, root: Path) -> None:
     """Removes the matching entries, and then the directories below `root` that this has emptied."""
-    if place.is_symlink() or not place.is_dir():
+    if place.is_symlink() or not is_directory(place):
         return
     remove_matching(place, pattern)
     while place != root and not any(place.iterdir()):

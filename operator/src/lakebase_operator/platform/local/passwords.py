@@ -1,12 +1,12 @@
 """A local lakebase's passwords, in files that only its owner can read. The counterpart of Secrets on Kubernetes."""
 
 import json
-import os
 from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform.local.files import FileDamaged, read_json, write_durably
 from lakebase_operator.platform.password_check import refusal
 from lakebase_operator.postgres.login import Login, draw_password
@@ -29,14 +29,13 @@ class Passwords:
         files = [self.application_file] if spec.bootstrap.login else []
         if spec.postgres.superuser_access:
             files.append(self._superuser_file)
-        # Unlike Path.exists, os.access does not raise when permission is denied.
-        return not all(os.access(file, os.F_OK) for file in files)
+        return not all(file.exists() for file in files)
 
     def stored(self, *, with_superuser: bool) -> dict[str, str]:
         """Returns the passwords that have a file, by user. Raises: FileDamaged."""
         login = self.application()
         found = {login.user: login.password} if login is not None else {}
-        return found | {SUPERUSER: self.superuser()} if with_superuser and self._superuser_file.exists() else found
+        return found | {SUPERUSER: self.superuser()} if with_superuser and is_present(self._superuser_file) else found
 
     def superuser(self) -> str:
         """Returns the superuser's stored password, or a new random one if none is stored.

@@ -4,6 +4,7 @@ import os
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.installation import installed_pgbouncers
@@ -17,7 +18,7 @@ def pgbouncer_for(directory: Directory, declared: LakebaseCluster) -> str:
     if declared.spec.pooler is None:
         return ""
     name = naming.pooler_service(declared.metadata.name)
-    if directory.of_branch(name).home.exists():
+    if is_present(directory.of_branch(name).home):
         raise NotReady(f"spec.pooler: the compute of the branch {name} has the pooler's name: delete that branch first")
     try:
         return os.fspath(find_pgbouncer(installed_pgbouncers()))

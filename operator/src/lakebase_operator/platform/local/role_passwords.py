@@ -7,6 +7,7 @@ from pathlib import Path
 
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.file_presence import is_present, is_regular_file
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.roles_model import label, secret_of
 from lakebase_operator.platform.local.engine import NotReady
@@ -65,10 +66,10 @@ class RolePasswords:
         return await self.read(name, role) if _version(self._directory / name) else None
 
     def _read(self, file: Path) -> str:
-        if not file.exists() and not file.is_symlink():
+        if not is_present(file) and not file.is_symlink():
             self._directory.mkdir(mode=0o700, exist_ok=True)
             write_durably(file, f"{draw_password()}\n", mode=0o600)
-        if not file.is_file():
+        if not is_regular_file(file):
             raise NoPassword(f"{file} must be a regular file, or a link to one")
         with file.open("rb") as opened:
             return read_password(opened.read(2 * PASSWORD_BYTES_MAX).rstrip(b"\r\n"), str(file))

@@ -10,6 +10,7 @@ from pathlib import Path
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.file_presence import is_directory, is_present
 from lakebase_operator.naming import page_server, pooler, safekeeper
 from lakebase_operator.platform.admin_access import AdminAddress, Credentials
 from lakebase_operator.platform.local.backup_store import STORAGE_VARIABLES, backup_directories
@@ -131,7 +132,7 @@ class LocalSite:
         if self.object_storage_url.startswith("file://"):
             places.append(Path(self.object_storage_url.removeprefix("file://")))
         spec = read_manifest(Directory(directory.root)).spec
-        places += [path for path in (*backup_directories(spec), lake_directory(spec)) if path and path.is_dir()]
+        places += [path for path in (*backup_directories(spec), lake_directory(spec)) if path and is_directory(path)]
         outside = {real for path in places if not (real := path.resolve()).is_relative_to(directory.root)}
         shared = (directory.certificates, directory.authority / "ca.pem", directory.checked_postgres)
         return Confinement(
@@ -155,7 +156,7 @@ class LocalSite:
         """
         for name in list(self._removed):
             self._removed.discard(name)
-            if self.directory.member(name).exists() or self._keeps_place(name, status):
+            if is_present(self.directory.member(name)) or self._keeps_place(name, status):
                 continue
             self.directory.ports.release(name)
             self._places.pop(name, None)
@@ -203,4 +204,4 @@ class LocalSite:
     def credentials(self) -> Credentials | None:
         """Returns the operator's own certificate, None where there is none yet."""
         files = self._credential_files
-        return Credentials(*files) if all(file.exists() for file in files) else None
+        return Credentials(*files) if all(is_present(file) for file in files) else None
