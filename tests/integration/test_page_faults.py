@@ -1,4 +1,4 @@
-"""Faults below the page service do not spread: damaged files, missing object storage, full disks, two owners of a shard.
+"""Faults below the page service do not spread: damaged files, missing object storage, bad disks, two owners of a shard.
 
 `test_block_cache.py` has page servers that do not answer, and what readers see then.
 """
@@ -7,17 +7,21 @@ import os
 import re
 import struct
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
 
 import psycopg
 import pytest
 
+from lakebase_testing import procfs
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
-from lakebase_testing.faults import SmallDisk
+from lakebase_testing.environment import IS_SOAK
+from lakebase_testing.faults import FailingDisk, SmallDisk
 from lakebase_testing.page_service import ObjectStorage, PageServer, PageServiceSettings
 from lakebase_testing.postgres import Connection, amcheck, number
 from lakebase_testing.s3 import own_s3
@@ -29,6 +33,15 @@ _MIB = 1 << 20
 # Only the tests write: autovacuum would add statistics, and pages of catalogs to the layers.
 _QUIET = {"autovacuum": "off"}
 _ROWS = 5000
+
+
+@dataclass(frozen=True)
+class OnFailedDisk:
+    """A writer with its cluster, and the mount of its disk."""
+
+    cluster: LocalCluster
+    writer: Writer
+    mounted: ExitStack
 
 
 def count(writer: Writer, statement: str) -> int:
@@ -99,6 +112,35 @@ def restart(cluster: LocalCluster, page_server: PageServer, *, disk: bool, meanw
     cluster.restart_page_server(page_server, disk=disk)
 
 
+@pytest.fixture(scope="module")
+def on_failed_disk() -> Iterator[OnFailedDisk | None]:
+    """A writer whose disk has failed under its last commit; None if this machine cannot have such a disk."""
+    if FailingDisk.unavailable():
+        yield None
+        return
+    cluster = LocalCluster(page_service=PageServiceSettings(shards=1))
+    writer = cluster.new_writer(_QUIET)
+    mounted = ExitStack()
+    disk = mounted.enter_context(FailingDisk(writer.data))
+    with mounted, cluster:
+        cluster.expect_log("WARN", "ERROR", "PANIC")
+        writer.start()
+        cluster.grant(writer)
+        writer.wait_running()
+        with writer.connect() as connection:
+            connection.execute("create table t as select generate_series(1, 1000) i")
+            # The catalog pages for the later statements are in memory before the disk fails.
+            connection.execute("update t set i = i")
+            connection.execute("checkpoint")
+            disk.fail()
+            connection.execute("update t set i = i + 1")
+            connection.execute("checkpoint")
+        yield OnFailedDisk(cluster, writer, mounted)
+
+
+@pytest.mark.usefixtures(
+    "on_failed_disk"
+)  # Its agent checks the disk once a minute, which passes before the last test.
 @pytest.mark.promise("A page server fetches a damaged local layer again, and readers notice nothing")
 def test_a_damaged_local_layer_is_fetched_again() -> None:
     """The local file is only a copy of the object: the page server checks each page, and fetches the object again."""
@@ -490,7 +532,8 @@ def test_compaction_waits_for_space_instead_of_taking_what_readers_use() -> None
             waiting = page_server.status()
             assert int(str(waiting["level0_layers"])) > 4
             evictions, calls = page_server.figure("evictions_total"), page_server.figure("remote_reads_total")
-            hold(12)  # Compaction looks for space every five seconds, and must not remove or fetch anything then.
+            # Compaction looks for space every five seconds, and must not remove or fetch anything then.
+            hold(12 if IS_SOAK else 7)
             assert (evictions, calls) == (
                 page_server.figure("evictions_total"),
                 page_server.figure("remote_reads_total"),
@@ -591,3 +634,22 @@ def test_a_shard_without_work_does_not_keep_wal() -> None:
         writer.process.kill()
         successor = cluster.start_writer(_QUIET)
         assert count(successor, f"select sum(length(note)) from {table}") == 2 * 500 * _ROWS
+
+
+@pytest.mark.promise("A compute whose disk loses pages starts anew, with every committed row")
+def test_a_compute_whose_disk_loses_pages_begins_anew(on_failed_disk: OnFailedDisk | None) -> None:
+    """When the kernel cannot write a page, it drops it and treats it as written. The virtual disk answers PostgreSQL's `fsync` at
+    once, so the error was not reported: committed rows became zeros, and later rows took their place.
+    """
+    if on_failed_disk is None:
+        pytest.skip(str(FailingDisk.unavailable()))
+    cluster, writer = on_failed_disk.cluster, on_failed_disk.writer
+
+    lost = "does not keep what PostgreSQL writes"
+    wait_for("the agent to hear of it", lambda: lost in writer.process.log_text(), 240)
+
+    writer.process.kill()
+    wait_for("PostgreSQL to end", lambda: not procfs.users_of(writer.directory, {"lakebase", "postgres"}))
+    on_failed_disk.mounted.close()
+    with cluster.start_writer().connect() as connection:
+        assert number(connection, "select sum(i) from t") == 501_500
