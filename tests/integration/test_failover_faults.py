@@ -72,28 +72,41 @@ def assert_is_replica(lakebase: LocalLakebase, compute: str) -> None:
 
 @pytest.mark.promise("A killed primary is replaced by a replica, and no commit is lost")
 @pytest.mark.promise("PostgreSQL never outlives its agent")
-def test_a_killed_primary_is_replaced_by_a_replica(lakebase: LocalLakebase) -> None:
+@pytest.mark.promise("A failover promotes the most advanced replica")
+def test_a_killed_primary_is_replaced_by_the_most_advanced_replica(lakebase: LocalLakebase) -> None:
     """kill -9 of the agent: two signals agree at once, and the old primary becomes a replica.
 
     PostgreSQL must not outlive its agent, even with connected clients: without an agent, it would not learn of its replacement.
+    A replica that lags is not promoted although it answers, and comes first by its name. It catches up afterwards without a
+    copy: both replicas have every row.
     """
     before = lakebase.status()
+    behind, other = (grant.name for grant in before.computes if grant.name != before.primary)
     postgres = lakebase.postgres(before.primary)
-    with load(lakebase), psycopg.connect(lakebase.direct(before.primary)) as direct:
+    with load(lakebase) as inserters, psycopg.connect(lakebase.direct(before.primary)) as direct:
+        lakebase.administer(behind, "psql", "--command", "select pg_wal_replay_pause()", "app")
+        with lakebase.connect() as connection, psycopg.connect(lakebase.direct(other), autocommit=True) as reader:
+            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 2000) i")
+            wait_for("the table on the other", lambda: value(reader, "select to_regclass('t') is not null") is True)
         lakebase.kill(before.primary)
         wait_for("the end of its PostgreSQL", lambda: not any(procfs.is_alive(process) for process in postgres))
         with pytest.raises(psycopg.OperationalError):
             direct.execute("select 1")
         record = lakebase.wait_failover(before.term)
+        assert (record.to.primary, record.acknowledged_commits_lost) == (other, 0)
+        lakebase.administer(behind, "psql", "--command", "select pg_wal_replay_resume()", "app")
 
     assert len(postgres) > 4
     assert record.cause is FailoverCause.PRIMARY_UNREACHABLE
     assert Signal.PROCESS_GONE in record.signals
     assert len(record.signals) >= 2
     assert (record.source.primary, record.source.term) == (before.primary, before.term)
-    assert record.acknowledged_commits_lost == 0
     assert {"detect", "fence", "promote", "switch", "total"} <= record.milliseconds.keys()
     assert_is_replica(lakebase, before.primary)
+    for name in (other, behind):
+        with psycopg.connect(lakebase.direct(name), autocommit=True) as connection:
+            wait_for(f"all ids on {name}", lambda reader=connection: inserters.ids() <= stored_ids(reader))
+            assert connection.execute("select count(*) from t").fetchone() == (2000,)
 
 
 @pytest.mark.promise("A primary that is silent for less than the detection time is not replaced")
@@ -172,28 +185,6 @@ def test_an_operator_killed_in_a_phase_of_the_failover_goes_on_there(
     assert failover.phase is phase
     assert record.to.term == before.term + 1, f"a further term, because of {record.cause} {record.signals}"
     assert record.acknowledged_commits_lost == 0
-
-
-@pytest.mark.promise("A failover promotes the most advanced replica")
-def test_the_most_advanced_replica_takes_over(lakebase: LocalLakebase) -> None:
-    """A replica that lags is not promoted although it answers, and comes first by its name. It catches up afterwards without a
-    copy: both replicas have every row.
-    """
-    before = lakebase.status()
-    behind, other = (grant.name for grant in before.computes if grant.name != before.primary)
-    with load(lakebase) as inserters:
-        lakebase.administer(behind, "psql", "--command", "select pg_wal_replay_pause()", "app")
-        with lakebase.connect() as connection, psycopg.connect(lakebase.direct(other), autocommit=True) as reader:
-            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 2000) i")
-            wait_for("the table on the other", lambda: value(reader, "select to_regclass('t') is not null") is True)
-        lakebase.command("kill", "primary")
-        record = lakebase.wait_failover(before.term)
-        assert (record.to.primary, record.acknowledged_commits_lost) == (other, 0)
-        lakebase.administer(behind, "psql", "--command", "select pg_wal_replay_resume()", "app")
-    for name in (other, behind):
-        with psycopg.connect(lakebase.direct(name), autocommit=True) as connection:
-            wait_for(f"all ids on {name}", lambda reader=connection: inserters.ids() <= stored_ids(reader))
-            assert connection.execute("select count(*) from t").fetchone() == (2000,)
 
 
 @pytest.mark.promise("An operator that was frozen or cut off replaces no member")

@@ -26,13 +26,17 @@ def read_hot_rows(connection: Connection) -> None:
 
 
 def read_until_listed(writer: Writer, connection: Connection) -> None:
-    """Reads the hot rows until the page service has a list with their blocks."""
+    """Reads the hot rows until the page service has a list with their blocks. A lakebase that is only read must not write."""
 
     def is_listed() -> bool:
         read_hot_rows(connection)
         return writer.figure("hot_blocks_listed") > _HOT_BLOCKS
 
+    read_hot_rows(connection)
+    # The first read has logged the hint bits of catalogs.
+    before = number(connection, _INSERT_POSITION)
     wait_for("the list of hot blocks", is_listed)
+    assert number(connection, _INSERT_POSITION) - before < 200, "no more than PostgreSQL's list of running transactions"
 
 
 def start_cold_writer(cluster: LocalCluster) -> Writer:
@@ -125,18 +129,14 @@ def test_a_clean_stop_uploads_the_list() -> None:
         assert waits_for_hot_rows(cluster.start_writer(_PARAMETERS)) < _HOT_BLOCKS / 10
 
 
-def test_the_list_takes_no_wal_and_may_name_dropped_tables() -> None:
-    """A lakebase that is only read must not write. A list is older than the last changes before a crash."""
+@pytest.mark.soak
+@pytest.mark.promise("A new primary first fetches the blocks that the last one read most")
+def test_the_list_may_name_dropped_tables() -> None:
+    """A list is older than the last changes before a crash."""
     with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         old = start_cold_writer(cluster)
         with old.connect() as connection:
-            read_hot_rows(connection)
-            # The first read has logged the hint bits of catalogs.
-            before = number(connection, _INSERT_POSITION)
             read_until_listed(old, connection)
-            assert number(connection, _INSERT_POSITION) - before < 200, (
-                "no more than PostgreSQL's list of running transactions"
-            )
             connection.execute("drop table t")
         old.process.kill()
 

@@ -98,7 +98,6 @@ def is_held(status: ClusterStatus) -> bool:
 
 
 @pytest.mark.promise("With maxLoss, a promotion loses no more than that time, and there are never two writers")
-@pytest.mark.usefixtures("misplaced")  # Its first probe has to grow old for the next test.
 def test_commits_wait_without_the_bucket_and_go_on_with_it(east: Region) -> None:
     """Reads go on, the primary stays, and no client notices more than a delay."""
     lakebase, dsn = east.lakebase, east.lakebase.dsn()
@@ -120,6 +119,7 @@ def test_commits_wait_without_the_bucket_and_go_on_with_it(east: Region) -> None
         connection.execute("truncate acknowledged")
 
 
+@pytest.mark.soak
 @pytest.mark.promise("With maxLoss, a promotion loses no more than that time, and there are never two writers")
 def test_standby_of_a_replicated_bucket_warns_and_promises_no_bound(east: Region, misplaced: LocalLakebase) -> None:
     """Regression: it promised the bound of `maxLoss`, although the source could never see its seal."""

@@ -14,6 +14,7 @@ import pytest
 
 from lakebase_testing.clients import Acknowledgement, Inserters, create_table, longest_gap, stored_ids
 from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.faults import FailingDisk, SmallDisk, failing_call, without_io_uring
 from lakebase_testing.postgres import write_wal
 from lakebase_testing.waiting import hold, wait_for
@@ -150,7 +151,7 @@ def test_a_writer_that_lost_all_connections_goes_on_when_the_log_has_what_it_wro
     cluster.expect_log("WARN")
     with Inserters(writer.dsn) as inserters:
         inserters.wait_more(100)
-        for _ in range(3):
+        for _ in range(3 if IS_SOAK else 1):
             said = len(writer.process.log_text())
             for safekeeper in cluster.safekeepers:
                 safekeeper.kill()

@@ -51,11 +51,15 @@ def wait_without_members(lakebase: LocalLakebase) -> None:
     wait_for("the safekeepers to stop", lambda: not any(map(supervisor.state, names)), _SLEEP_SECONDS_MAX)
 
 
+@pytest.mark.promise("A safekeeper's disk that is lost during sleep is replaced without a client")
 @pytest.mark.promise("Sleeping branches keep their rows while their parent compacts, splits and is restored")
-def test_branches_wake_with_their_rows_after_compaction_split_and_restore(
+def test_branches_wake_with_their_rows_after_compaction_split_restore_and_a_lost_disk(
     lakebase: LocalLakebase, branches: dict[str, LocalBranch]
 ) -> None:
-    """Their layers are named only by manifests that no process holds."""
+    """Their layers are named only by manifests that no process holds.
+
+    Every log gets the new safekeeper, so each still commits without a second one.
+    """
     with lakebase.connect() as connection:
         for branch in branches.values():
             wait_for("the branch's sleep", lambda it=branch: it.status().is_without_safekeepers, _SLEEP_SECONDS_MAX)
@@ -70,21 +74,8 @@ def test_branches_wake_with_their_rows_after_compaction_split_and_restore(
         lakebase.restore(position)
     assert all(branch.status().is_without_safekeepers for branch in branches.values())
     wait_without_members(lakebase)
-    term, shown = lakebase.status().term, lakebase.command("status", "--verbose").stdout
-
-    assert {answer(branch): branch for branch in branches.values()} == branches
-
+    shown = lakebase.command("status", "--verbose").stdout
     assert (shown.count("  stopped  "), "silent" in shown) == (3, False)
-    assert (lakebase.status().term, lakebase.status().is_storage_asleep) == (term, True)
-    assert answer(lakebase) == f"{ROWS} third third"
-
-
-@pytest.mark.promise("A safekeeper's disk that is lost during sleep is replaced without a client")
-def test_a_disk_that_is_lost_in_sleep_is_replaced_without_a_client(
-    lakebase: LocalLakebase, branches: dict[str, LocalBranch]
-) -> None:
-    """Every log gets the new safekeeper, so each still commits without a second one."""
-    wait_without_members(lakebase)
 
     shutil.rmtree(lakebase.directory.volume("demo-sk-0"))
 
@@ -96,7 +87,10 @@ def test_a_disk_that_is_lost_in_sleep_is_replaced_without_a_client(
         )
     wait_without_members(lakebase)
     lakebase.directory.supervisor.hold("demo-sk-1")
+    term = lakebase.status().term
     assert {answer(branch): branch for branch in branches.values()} == branches
     for branch in branches.values():
         with branch.connect() as connection:
             connection.execute("create table later ()")
+    assert (lakebase.status().term, lakebase.status().is_storage_asleep) == (term, True)
+    assert answer(lakebase) == f"{ROWS} third third"

@@ -12,18 +12,11 @@ STATEMENTS = "pg_stat_statements.stat"
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[LocalLakebase]:
+def lakebase() -> Iterator[LocalLakebase]:
     """Not started yet: each test declares its computes."""
     with LocalLakebase(shards=1, up=False) as made:
         made.change(databases=[{"name": "app", "owner": "app", "extensions": [{"name": "pg_stat_statements"}]}])
         yield made
-
-
-@pytest.fixture
-def lakebase(shared: LocalLakebase) -> LocalLakebase:
-    """That lakebase without replicas. It sleeps soon."""
-    shared.declare(compute=compute_spec(0, sleepAfter="5s"), postgres={"parameters": {"max_connections": "90"}})
-    return shared
 
 
 def ask(lakebase: LocalLakebase, query: str) -> int:
@@ -33,31 +26,37 @@ def ask(lakebase: LocalLakebase, query: str) -> int:
 
 
 @pytest.mark.promise("Autovacuum comes for rows that died before a failover")
-def test_autovacuum_comes_for_rows_that_died_before_a_failover(shared: LocalLakebase) -> None:
+def test_autovacuum_comes_for_rows_that_died_before_a_failover(lakebase: LocalLakebase) -> None:
     """A promotion zeroes PostgreSQL's counters. A table for which autovacuum is off is left alone."""
-    shared.declare(compute=compute_spec(1), postgres={"parameters": {"autovacuum_naptime": "1h"}})
-    with shared.connect() as connection:
+    lakebase.declare(compute=compute_spec(1), postgres={"parameters": {"autovacuum_naptime": "1h"}})
+    with lakebase.connect() as connection:
         for table, enabled in (("wanted", "on"), ("unwanted", "off")):
             rows = "select generate_series(1, 40000) as i"
             connection.execute(f"create table {table} with (autovacuum_enabled = {enabled}) as {rows}".encode())
             connection.execute(f"delete from {table} where i % 2 = 0".encode())
-    shared.change(postgres={"parameters": {"autovacuum_naptime": "1s", "max_connections": "90"}})
+    lakebase.change(postgres={"parameters": {"autovacuum_naptime": "1s", "max_connections": "90"}})
 
-    shared.up()
+    lakebase.up()
 
     counter = "select {} from pg_stat_user_tables where relname = '{}'"
-    assert ask(shared, counter.format("n_tup_del", "wanted")) == 0
-    wait_for("a vacuum", lambda: ask(shared, counter.format("autovacuum_count", "wanted")))
-    assert ask(shared, counter.format("analyze_count", "unwanted")) == 0
+    assert ask(lakebase, counter.format("n_tup_del", "wanted")) == 0
+    wait_for("a vacuum", lambda: ask(lakebase, counter.format("autovacuum_count", "wanted")))
+    assert ask(lakebase, counter.format("analyze_count", "unwanted")) == 0
 
 
 @pytest.mark.promise("Statistics survive a sleep")
-def test_statistics_survive_a_sleep_and_do_not_return_after_a_crash(lakebase: LocalLakebase) -> None:
-    """Regressions: a short wake never vacuumed, pg_stat_statements was emptied, and a crash brought old counters back."""
+@pytest.mark.promise("Rows of an unlogged table keep a lakebase awake, unless their loss is allowed")
+def test_a_sleep_keeps_statistics_and_waits_for_unlogged_rows(lakebase: LocalLakebase) -> None:
+    """Regressions: a short wake never vacuumed, pg_stat_statements was emptied, and a crash brought old counters back.
+
+    Users expect the loss of unlogged rows from a crash, and not from being idle. An empty table does not count.
+    """
+    lakebase.declare(compute=compute_spec(0, sleepAfter="5s"), postgres={"parameters": {"max_connections": "90"}})
     counter = "select {} from pg_stat_user_tables where relname = 'counted'"
     with lakebase.connect() as connection:
         connection.execute("create table counted as select generate_series(1, 1000) as i")
         connection.execute("delete from counted")
+        connection.execute("create unlogged table scratch (i serial primary key)")
     lakebase.wait_asleep()
 
     assert ask(lakebase, counter.format("autovacuum_count")) > 0
@@ -74,17 +73,8 @@ def test_statistics_survive_a_sleep_and_do_not_return_after_a_crash(lakebase: Lo
     wait_for("its restart", lambda: log.read_text().rpartition(dropped)[2].count('state="running"'))
     assert ask(lakebase, counter.format("n_tup_del")) == 0
 
-
-@pytest.mark.promise("Rows of an unlogged table keep a lakebase awake, unless their loss is allowed")
-def test_rows_of_an_unlogged_table_keep_it_awake_unless_their_loss_is_allowed(lakebase: LocalLakebase) -> None:
-    """Users expect that loss from a crash, and not from being idle. An empty table does not count."""
-    with lakebase.connect() as connection:
-        connection.execute("create unlogged table scratch (i serial primary key)")
-    lakebase.wait_asleep()
     assert ask(lakebase, "insert into scratch default values returning 1") == 1
-
     wait_for("the reason", lambda: lakebase.condition("Asleep") == "False/UnloggedTables")
-
     lakebase.change_compute(sleepEmptiesUnloggedTables=True)
     lakebase.up()
     lakebase.wait_asleep()
