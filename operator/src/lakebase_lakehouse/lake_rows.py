@@ -89,7 +89,7 @@ class LakeFiles:
         for batch in read_file(self._table.store, file, schema, by_name=schema is _VERSION):
             part = is_live[start : start + len(batch)]
             if part.any():
-                yield batch.filter(pa.array(part)), start + np.flatnonzero(part)
+                yield batch.filter(pa.array(part, pa.bool_())), start + np.flatnonzero(part)
             start += len(batch)
 
 

@@ -4,7 +4,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -158,9 +158,7 @@ def _read_groups(store: Store, file: DataFile, schema: pa.Schema, *, by_name: bo
         for number in range(parquet.num_row_groups):
             group = parquet.read_row_group(number, schema.names if by_name else None, use_threads=False)
             found = {field_id_of(field): values for field, values in zip(group.schema, group.columns, strict=True)}
-            arrays = [
-                found[key] if (key := field_id_of(it)) in found else pa.nulls(len(group), it.type) for it in schema
-            ]
+            arrays = [found[key] if (key := field_id_of(it)) in found else _nulls(len(group), it.type) for it in schema]
             yield from pa.Table.from_arrays(arrays, schema=schema).to_batches()
 
 
@@ -194,3 +192,8 @@ def _above(text: str) -> str | None:
         if ord(text[place]) < 0xD7FF:
             return text[:place] + chr(ord(text[place]) + 1)
     return None
+
+
+def _nulls(count: int, kind: pa.DataType) -> pa.Array[Any]:
+    # The stubs have an overload for each type, and none for their base class.
+    return pa.nulls(count, cast("Any", kind))

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import date, time
 from decimal import ROUND_HALF_UP, Context, Decimal
 from functools import lru_cache
-from typing import Any
+from typing import Any, cast
 
 import pyarrow as pa
 
@@ -111,7 +111,7 @@ def _parser(column: Column, money_digits: int) -> Callable[[pa.Array[Any]], Sequ
     if not column.is_list and (pa.types.is_integer(kind) or pa.types.is_floating(kind) or kind == pa.string()):
         return lambda texts: _values(texts, kind)
     parse = _value_parser(column, money_digits)
-    return lambda texts: [None if it is None else parse(it) for it in texts.to_pylist()]
+    return lambda texts: [None if it is None else parse(it) for it in cast("list[str | None]", texts.to_pylist())]
 
 
 def _value_parser(column: Column, money_digits: int) -> Callable[[str], object]:
