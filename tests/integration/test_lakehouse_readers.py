@@ -175,7 +175,7 @@ def test_lake_of_format_1_goes_on_and_becomes_readable_for_clickhouse(
 
 
 def _unreserved_ids(metadata: str) -> set[int]:
-    """Returns the field IDs in data files that are neither in the schema nor reserved by Iceberg: ClickHouse 26.11 refuses them."""
+    """Returns the IDs in data files that are neither in the schema nor reserved by Iceberg: ClickHouse 26.11 refuses them."""
     table = StaticTable.from_metadata(metadata)
     files = (task.file.file_path.removeprefix("file://") for task in table.scan().plan_files())
     found = {field_id_of(field) for file in files for field in pq.ParquetFile(file).schema_arrow}
