@@ -383,6 +383,7 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
 
 
 @pytest.mark.promise("`migrate abort` leaves nothing at the source")
+@pytest.mark.soak
 def test_abort_does_not_wait_for_the_build_of_a_key(lakebase: LocalLakebase) -> None:
     """A large key takes hours, during which the source would keep its WAL. Here a reader holds the build up."""
     with source(TESTED_MAJOR, SMALL) as old:
@@ -412,6 +413,7 @@ def test_abort_keeps_a_database_that_was_filled_otherwise(lakebase: LocalLakebas
 
 
 @pytest.mark.promise("A migration that cannot go on says why, and does not wait for ever")
+@pytest.mark.soak
 def test_a_lost_slot_and_a_failing_copy_are_named(lakebase: LocalLakebase) -> None:
     """PostgreSQL would repeat both attempts for ever."""
     failing = f"{SMALL}; alter table acknowledged add check (current_database() = 'shop')"

@@ -130,16 +130,14 @@ def moves_under_changes(lakebase: LocalLakebase, old: Source, random: Random, ch
 
 @pytest.mark.promise("`migrate finish` refuses after changes of schema, rights or roles, or leaves both sides equal")
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    "seeds", [range(1, 2), pytest.param(range(2, 22), marks=pytest.mark.soak)], ids=["one", "many"]
-)
-def test_finish_refuses_random_changes_or_leaves_both_sides_equal(shared: LocalLakebase, seeds: range) -> None:
+@pytest.mark.soak
+def test_finish_refuses_random_changes_or_leaves_both_sides_equal(shared: LocalLakebase) -> None:
     """The command's own comparison of rows is off. Each refusal is cured as it says, so every seed ends with a move.
 
     Odd seeds migrate as a superuser, who sees passwords, and move back again in the same way.
     """
     refusals = 0
-    for seed in seeds:
+    for seed in range(1, 22):
         print(f"seed {seed}")
         random, is_superuser = Random(seed), seed % 2 == 1
         changes = Changes(random)
@@ -249,6 +247,8 @@ def test_each_kind_of_change_is_named_until_it_is_made_in_the_lakebase(lakebase:
         old.run("alter role clerk password 'third'; delete from ant where number = 1")
         migrate(lakebase, *FINISH)
 
+        if major == TESTED_MAJOR:
+            assert_equal(lakebase, old, with_passwords=True)
         assert contents(old.server.connect("shop")) == contents(inside(lakebase))
         with old.server.connect("shop") as there, inside(lakebase) as here:
             assert value(here, verifier) == value(there, verifier)

@@ -149,12 +149,12 @@ def test_a_branch_is_the_rehearsal_and_a_restore_ends_the_migration(lakebase: Lo
 @pytest.mark.promise("A lakebase stays awake during a migration, and its pooler takes writes after the move")
 @pytest.mark.promise("A backup that was made during a migration never touches the source")
 @pytest.mark.promise("A restored backup has no logical slots")
-def test_a_migration_beside_the_pooler_sleep_a_split_and_a_backup(lakebase: LocalLakebase, tmp_path: Path) -> None:
+def test_a_migration_beside_the_pooler_sleep_and_a_backup(lakebase: LocalLakebase, tmp_path: Path) -> None:
     """Asleep, the lakebase would fill the source's disk. A restored backup has the record, and must leave the source alone.
 
     It has no slot either: it may serve at the address that a consumer knows, with other positions.
     Regression: PgBouncer learned that the copy was read-only, and kept its clients so after the move.
-    This test leaves the lakebase asleep, so it is the last.
+    A soak run also splits the shard. This test leaves the lakebase asleep, so it is the last.
     """
     backups = tmp_path.as_uri()
     lakebase.change(pooler={}, backup={"to": {"url": backups}, "schedule": "0 0 29 2 *", "prove": "never"})
@@ -168,10 +168,11 @@ def test_a_migration_beside_the_pooler_sleep_a_split_and_a_backup(lakebase: Loca
             owner_dsn(lakebase)
             pooled = make_conninfo(lakebase.dsn(pooler=True), user="shop", password=PASSWORD, dbname="shop")
             term = lakebase.status().term
-            hold(15)
+            hold(15 if IS_SOAK else 10)
             assert (lakebase.status().sleep, lakebase.status().term) == (None, term)
             application.addresses.append(pooled)
-            lakebase.reshard(2)
+            if IS_SOAK:
+                lakebase.reshard(2)
             run_inside(lakebase, "select pg_create_logical_replication_slot('feed', 'test_decoding')", "app")
             lakebase.command("backup", *(["--prove"] if IS_SOAK else []))
             run_inside(lakebase, "select pg_drop_replication_slot('feed')", "app")
