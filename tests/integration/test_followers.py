@@ -19,8 +19,6 @@ from lakebase_testing.postgres import quote_conninfo, run_as_postgres, write_wal
 from lakebase_testing.waiting import hold, wait_for
 from lakebase_testing.wal import assert_files_equal
 
-pytestmark = pytest.mark.usefixtures("on_disk")
-
 
 @pytest.fixture(scope="module")
 def shared_cluster() -> Iterator[LocalCluster]:
@@ -57,40 +55,6 @@ def test_followers_follow_across_changes_of_the_writer(cluster: LocalCluster, wr
     assert assert_files_equal(cluster, receiver.directory, start, end, whole=True) == end - start
     follower.stop()
     receiver.stop()
-
-
-def _bytes_read(safekeeper: Safekeeper) -> int:
-    """The bytes that a safekeeper has read from disk since its start."""
-    lines = procfs.read(safekeeper.process.pid, "io").splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("read_bytes"))
-
-
-def test_a_segment_is_verified_once_for_followers_at_the_same_position() -> None:
-    """The safekeeper once verified 16 MiB for each read of each follower. After a load of 10 GB it read 600 MB/s, and no follower
-    caught up.
-    """
-    followers, mib = 4, 100 if IS_SOAK else 40
-    with LocalCluster(members=1) as cluster:
-        (safekeeper,) = cluster.safekeepers
-        writer = cluster.start_writer()
-        receivers = [Receiver(cluster, f"receiver{number}", slot=True) for number in range(followers)]
-        with writer.connect() as connection:
-            write_wal(connection, mib)
-        # After a restart the WAL is only on the disk.
-        cluster.expect_log("WARN")
-        # The page server would read the WAL, too.
-        cluster.page_servers[0].kill()
-        safekeeper.kill()
-        safekeeper.start()
-        end = cluster.wait_caught_up()
-        before = _bytes_read(safekeeper)
-        for receiver in receivers:
-            receiver.process.start()
-        for receiver in receivers:
-            receiver.wait_stored(end)
-
-        read = _bytes_read(safekeeper) - before
-        assert mib << 20 <= read <= (followers + 2) * 1.2 * (mib << 20)
 
 
 @pytest.mark.promise("Followers of the log get committed WAL only")
@@ -191,3 +155,38 @@ def test_statements_that_are_no_replication_commands_are_refused(cluster: LocalC
 
     assert refused.returncode != 0
     assert "ERROR" in refused.stderr
+
+
+def _bytes_read(safekeeper: Safekeeper) -> int:
+    """The bytes that a safekeeper has read from disk since its start."""
+    lines = procfs.read(safekeeper.process.pid, "io").splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("read_bytes"))
+
+
+@pytest.mark.usefixtures("on_disk")
+def test_a_segment_is_verified_once_for_followers_at_the_same_position() -> None:
+    """The safekeeper once verified 16 MiB for each read of each follower. After a load of 10 GB it read 600 MB/s, and no follower
+    caught up.
+    """
+    followers, mib = 4, 100 if IS_SOAK else 40
+    with LocalCluster(members=1) as cluster:
+        (safekeeper,) = cluster.safekeepers
+        writer = cluster.start_writer()
+        receivers = [Receiver(cluster, f"receiver{number}", slot=True) for number in range(followers)]
+        with writer.connect() as connection:
+            write_wal(connection, mib)
+        # After a restart the WAL is only on the disk.
+        cluster.expect_log("WARN")
+        # The page server would read the WAL, too.
+        cluster.page_servers[0].kill()
+        safekeeper.kill()
+        safekeeper.start()
+        end = cluster.wait_caught_up()
+        before = _bytes_read(safekeeper)
+        for receiver in receivers:
+            receiver.process.start()
+        for receiver in receivers:
+            receiver.wait_stored(end)
+
+        read = _bytes_read(safekeeper) - before
+        assert mib << 20 <= read <= (followers + 2) * 1.2 * (mib << 20)

@@ -15,8 +15,6 @@ from lakebase_testing.replicas import followed, has_the_catalogs, write_segments
 from lakebase_testing.shared_cluster import SharedCluster
 from lakebase_testing.waiting import hold, wait_for
 
-pytestmark = pytest.mark.usefixtures("on_disk")
-
 # After SIGTERM, an agent ends the sessions for 2 s and then kills PostgreSQL; the rest is for a slow and busy machine. Without
 # the kill, the stop took more than a minute.
 _STOP_SECONDS = 45
@@ -130,32 +128,6 @@ def test_a_replica_that_still_replays_before_a_failover_does_not_miss_what_came_
             reader.execute("select pg_wal_replay_resume()")
             followed(second, replica)
             assert value(reader, "select count(*) from t") == 1001
-
-
-def test_an_idle_replica_does_not_fetch_wal_again(shared: SharedCluster) -> None:
-    """Regression: its question for new WAL made every safekeeper read and send megabytes, every two seconds."""
-    with shared.turn() as cluster:
-        cluster.expect_log("WARN")
-        primary = shared.primary()
-        replica = shared.start_replica()
-        with primary.connect() as connection:
-            connection.execute("select pg_switch_wal()")
-            connection.execute("select pg_logical_emit_message(true, 'test', repeat('x', 4000000))")
-        followed(primary, replica)
-        # After a restart it has no WAL in memory, so all that it sends comes from its disk.
-        asked = next(one for one in cluster.safekeepers if f'follower="{replica.name}"' not in one.process.log_text())
-        asked.kill()
-        asked.start()
-
-        def read_bytes() -> int:
-            return int(procfs.read(asked.process.pid, "io").split("read_bytes: ")[1].split()[0])
-
-        def is_quiet() -> bool:
-            before = read_bytes()
-            hold(4)
-            return read_bytes() - before < 1 << 20
-
-        wait_for("four seconds without much reading", is_quiet, 20)
 
 
 @pytest.mark.promise("A replica goes on with another safekeeper when its own one freezes")
@@ -337,3 +309,30 @@ def test_a_promotion_ends_the_pause_of_ingest() -> None:
         assert replica.status()["recovery"] == "cold_start"
         with replica.connect() as connection:
             assert value(connection, "select count(i) from segments") == 4
+
+
+@pytest.mark.usefixtures("on_disk")
+def test_an_idle_replica_does_not_fetch_wal_again() -> None:
+    """Regression: its question for new WAL made every safekeeper read and send megabytes, every two seconds."""
+    with LocalCluster() as cluster:
+        cluster.expect_log("WARN")
+        primary = cluster.start_writer({"autovacuum": "off"})
+        replica = cluster.start_replica({"autovacuum": "off"})
+        with primary.connect() as connection:
+            connection.execute("select pg_switch_wal()")
+            connection.execute("select pg_logical_emit_message(true, 'test', repeat('x', 4000000))")
+        followed(primary, replica)
+        # After a restart it has no WAL in memory, so all that it sends comes from its disk.
+        asked = next(one for one in cluster.safekeepers if f'follower="{replica.name}"' not in one.process.log_text())
+        asked.kill()
+        asked.start()
+
+        def read_bytes() -> int:
+            return int(procfs.read(asked.process.pid, "io").split("read_bytes: ")[1].split()[0])
+
+        def is_quiet() -> bool:
+            before = read_bytes()
+            hold(4)
+            return read_bytes() - before < 1 << 20
+
+        wait_for("four seconds without much reading", is_quiet, 20)
