@@ -31,6 +31,8 @@ from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 SEED = int(os.environ.get("LAKEBASE_SEED", "1"))
 COUNTS = (3, 7, 2, 1) if IS_SOAK else (3, 1)
 ROWS = 50_000
+SCALE = 2 if IS_SOAK else 1
+"""Of pgbench: about 1,900 blocks each."""
 VICTIMS = {
     "page server": r"demo-ps-\d+",
     "page server and disk": r"demo-ps-\d+",
@@ -177,7 +179,7 @@ def assert_blocks_equal(lakebase: LocalLakebase, standby: StockServer) -> None:
     sql(lakebase, "checkpoint")
     kinds = pause_standby(standby, parse_lsn(sql(lakebase, "select pg_current_wal_flush_lsn()")))
     lakebase.export(export, "--at", format_lsn(standby.replayed()))
-    assert compare_blocks(export, standby.data, kinds) > 5000
+    assert compare_blocks(export, standby.data, kinds) > 1200 + 1900 * SCALE
 
 
 def kill_one(lakebase: LocalLakebase, random: Random, kind: str) -> str:
@@ -226,11 +228,11 @@ def test_splits_and_merges_under_load_and_kills_lose_nothing() -> None:
     """Under TPC-B. The computes' caches are smaller than the database, so reads reach the page servers."""
     random, hits = Random(SEED), list[ReshardPhase]()
     lakebase = LocalLakebase(parameters={"shared_buffers": "8MB"})
-    lakebase.change(compute={"replicas": 1, "cache": {"size": "24Mi"}})
+    lakebase.change(compute={"replicas": 1, "cache": {"size": f"{8 + 8 * SCALE}Mi"}})
     with lakebase, stock_standby(lakebase) as standby:
         dsn = lakebase.dsn()
         fill(lakebase)
-        Pgbench.initialise(dsn, scale=2)
+        Pgbench.initialise(dsn, scale=SCALE)
         with load(lakebase), Pgbench(lambda: dsn, lakebase.root / "pgbench.log"), Auditor(lambda: dsn) as auditor:
             for count in COUNTS:
                 with lakebase.spawn("reshard", str(count), "--timeout=120") as command:

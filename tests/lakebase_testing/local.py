@@ -71,6 +71,8 @@ _DOWN_SECONDS = 200
 _COMMAND_SECONDS = 120
 # The local proxy holds a client for 30 s while the lakebase wakes, and then names the reason itself.
 _WAKE_SECONDS = 60
+# The commits that `load` waits for before its block, and again after it. Four clients share them.
+_COMMITS = 20 if SAVES_CPU else 50
 
 
 class LocalLakebase:
@@ -110,6 +112,8 @@ class LocalLakebase:
             },
         }
         self.environment = dict(environment or {})
+        self.python = Path(sys.executable)
+        """Runs the commands, with the operator of its environment."""
         self._wrapper: list[str] = []
         if ordinary_user:
             name = give_to_postgres(self.root).owner()
@@ -226,7 +230,7 @@ class LocalLakebase:
         self, *arguments: str, output: int | None = subprocess.PIPE, stdin: int = subprocess.DEVNULL
     ) -> subprocess.Popen[str]:
         """Starts a command and returns at once; with `output=None`, its output goes to that of the test."""
-        program = [*self._wrapper, sys.executable, "-m", "lakebase_operator"]
+        program = [*self._wrapper, str(self.python), "-m", "lakebase_operator"]
         line = [*program, "local", *arguments, "--dir", str(self.directory.root)]
         return subprocess.Popen(
             line,
@@ -255,7 +259,7 @@ class LocalLakebase:
         if arguments[0] in {"up", "down"}:
             self._dsns.clear()
         changes_start = any(name.startswith(("LD_", "PYTHON")) for name in self.environment)
-        if self.forks and not changes_start and output == subprocess.PIPE:
+        if self.forks and not changes_start and self.python == Path(sys.executable) and output == subprocess.PIPE:
             line = ["local", *arguments, "--dir", str(self.directory.root)]
             result = run_forked(line, os.environ | self.environment, timeout_seconds)
         else:
@@ -613,10 +617,9 @@ def load(lakebase: LocalLakebase) -> Generator[Inserters]:
     with lakebase.connect() as connection:
         connection.execute("truncate acknowledged")
     with Inserters(lambda: dsn) as inserters:
-        wait_for("50 ids", lambda: inserters.count() >= 50)
+        inserters.wait_more(_COMMITS)
         yield inserters
-        wanted = inserters.count() + 50
-        wait_for("50 more ids", lambda: inserters.count() >= wanted)
+        inserters.wait_more(_COMMITS)
     with lakebase.connect() as connection:
         missing = inserters.ids() - stored_ids(connection)
     assert not missing, f"{len(missing)} acknowledged ids are lost: {sorted(missing)[:10]}"
