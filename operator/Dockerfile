@@ -3,20 +3,23 @@
 ARG BASE=debian:trixie-slim
 
 # Debian 13's Python is too old. Debian 14's is installed with the libraries that it needs, among them glibc, so dpkg lists them all.
+# Everything else, OpenSSL above all, is Debian 13's, which gets security fixes sooner.
 FROM $BASE AS system
 # As in .python-version.
 ARG PYTHON
 COPY debian-14 /usr/local/bin/
-# The libraries are PgBouncer's; with them here, both images have the same layer. --no-upgrade keeps a base's own certificates.
+# The libraries are PgBouncer's; with them here, both images have the same layer.
 # pip runs from its archive, which the next stage removes.
 # Without SOURCE_DATE_EPOCH the user would have the day of the build as that of its password.
-RUN DEBIAN_FRONTEND=noninteractive debian-14 install -y --no-install-recommends --no-remove --no-upgrade \
-      ca-certificates "python$PYTHON" libcares2 libevent-2.1-7t64 libldap2 \
+RUN export DEBIAN_FRONTEND=noninteractive \
+ && apt-get update \
+ && apt-get install -y --no-install-recommends ca-certificates libcares2 libevent-2.1-7t64 libldap2 \
+ && debian-14 install -y --no-install-recommends --no-remove "python$PYTHON" \
  && (cd /tmp/debian-14 && debian-14 download python3-pip-whl && dpkg-deb --extract python3-pip-whl_*.deb pip) \
  && mv /tmp/debian-14/pip/usr/share/python-wheels/pip-*.whl /tmp/pip.zip \
  && groupadd --gid 10001 lakebase \
  && SOURCE_DATE_EPOCH=0 useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin lakebase \
- && rm -rf /tmp/debian-14 /var/cache/apt /var/cache/debconf/* /var/cache/ldconfig/aux-cache /var/log/*
+ && rm -rf /tmp/debian-14 /var/lib/apt/lists/* /var/cache/apt /var/cache/debconf/* /var/cache/ldconfig/aux-cache /var/log/*
 
 FROM system AS python
 ARG PYTHON
