@@ -7,10 +7,11 @@ use std::{
 };
 
 use consensus::message::AcceptorMessage;
+use logstore::ControlFile;
 use pgtypes::{ClusterId, LogId, Lsn, SystemId};
 use wire::append::{ErrorCode, FetchWal, Hello, Message, Purpose, encode_to_vec};
 
-use crate::harness::{Cluster, SEGMENT_BYTES, START, Variant, Writer, eventually, hello, log};
+use crate::harness::{Cluster, SEGMENT_BYTES, START, Safekeeper, Variant, Writer, eventually, hello, log};
 
 /// A safekeeper dies while WAL flows. Then a new writer takes over, which has none of the old WAL, and the dead safekeeper comes
 /// back. No safekeeper misses committed WAL, and the old writer gets no acknowledgement any more.
@@ -152,27 +153,46 @@ fn connection_that_ends_inside_a_message_is_no_fault() {
 }
 
 /// A sealed segment with one flipped bit is reported and never served. The rest of the log is served.
+///
+/// A start searches for the end of the log from the position in the control file, which is written later than the seal. Damage
+/// after that position hides the end, so the whole log is refused.
 #[test]
 fn damaged_segment_is_reported_and_not_served() {
     let mut cluster = Cluster::new("damage", Variant::default());
+    let read_controls = |safekeeper: &Safekeeper| safekeeper.control_files().map(|path| std::fs::read(path).unwrap());
+    let early_controls = read_controls(&cluster.safekeepers[0]);
     let mut writer = Writer::elect(&cluster, 1);
     let end = writer.commit(18 << 20);
     let victim = &mut cluster.safekeepers[0];
+    let behind = START.advance(SEGMENT_BYTES);
     let sealed = |path: PathBuf| std::fs::read(path).is_ok_and(|file| file[SEGMENT_BYTES as usize..][..8] != [0; 8]);
-    writer.run(|_| sealed(victim.segment(START)));
+    let scans_behind =
+        |copy: &Vec<u8>| ControlFile::decode(copy).is_ok_and(|file| file.scan_start.record_end >= behind);
+    writer.run(|_| read_controls(victim).iter().all(scans_behind) && sealed(victim.segment(START)));
     victim.kill();
+    let late_controls = read_controls(victim);
     let path = victim.segment(START);
     let mut file = std::fs::read(&path).unwrap();
     file[9_000_000] ^= 0x10;
     std::fs::write(&path, file).unwrap();
-    victim.start();
+    let start_with = |safekeeper: &mut Safekeeper, controls: [Vec<u8>; 2]| {
+        for (path, copy) in safekeeper.control_files().into_iter().zip(controls) {
+            std::fs::write(path, copy).unwrap();
+        }
+        safekeeper.start();
+    };
 
+    start_with(victim, early_controls);
+    assert_eq!(ErrorCode::UnknownLog, victim.greet(hello(Purpose::Read { begin_lsn: START })).error().0);
+    assert!(victim.log_text().contains("is complete, but its WAL is damaged"));
+    victim.kill();
+
+    start_with(victim, late_controls);
     let mut reader = victim.greet(hello(Purpose::Read { begin_lsn: START }));
     assert_eq!(ErrorCode::WalDamaged, reader.error().0);
     assert!(victim.log_text().contains("is damaged"));
     // The commit position on the safekeeper's disk lags behind. The writer tells it the current one.
     writer.run(|_| victim.position("commit_lsn") == end);
-    let behind = START.advance(SEGMENT_BYTES);
     let mut reader = victim.greet(hello(Purpose::Read { begin_lsn: behind }));
     reader.next(|message| match message {
         Message::WalData(data) => assert_eq!(writer.wal[SEGMENT_BYTES as usize..][..data.bytes.len()], *data.bytes),

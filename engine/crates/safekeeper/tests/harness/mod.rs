@@ -180,6 +180,11 @@ impl Safekeeper {
         self.directory.join(format!("data/logs/{}/wal/{:016X}", log(), start.0))
     }
 
+    /// The two copies of the log's control file.
+    pub fn control_files(&self) -> [PathBuf; 2] {
+        [0, 1].map(|copy| self.directory.join(format!("data/logs/{}/control.{copy}", log())))
+    }
+
     pub fn connect(&self, first: &[u8]) -> Conversation {
         let mut stream = TcpStream::connect(("127.0.0.1", self.append)).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
