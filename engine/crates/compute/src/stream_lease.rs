@@ -134,8 +134,7 @@ impl Renewer {
     }
 
     fn connect(&self) -> reqwest::Result<Client> {
-        // reqwest needs a process-wide TLS provider even with a complete configuration. The call fails if one is set already.
-        let _is_set = rustls::crypto::ring::default_provider().install_default();
+        identity::install_tls_provider();
         let builder = Client::builder().timeout(ANSWER_LIMIT).no_proxy();
         match &self.tls {
             Some(tls) => builder.tls_backend_preconfigured((*tls.client_config()).clone()),

@@ -243,6 +243,7 @@ fn tls() -> Configs {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(authority.der().clone()).unwrap();
     let roots = Arc::new(roots);
+    #[expect(deprecated, reason = "the engine uses ring")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier =
         rustls::server::WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build().unwrap();

@@ -68,7 +68,7 @@ pub fn init(dir: &Path, cluster: ClusterId) -> Result<(), CaError> {
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     parameters.distinguished_name.push(DnType::OrganizationName, cluster.to_string());
     parameters.distinguished_name.push(DnType::CommonName, "lakebase development authority");
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let certificate = parameters.self_signed(&key)?;
     replace(&key_path, key.serialize_pem().as_bytes(), 0o600)?;
     replace(&certificate_path, certificate.pem().as_bytes(), 0o644)
@@ -119,13 +119,18 @@ pub fn issue_for(
     }
     parameters.distinguished_name.push(DnType::OrganizationalUnitName, role.as_str());
     parameters.distinguished_name.push(DnType::CommonName, name);
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let certificate = parameters.signed_by(&key, &issuer)?;
 
     let files = TlsFiles { ca, certificate: dir.join(format!("{name}.pem")), key: dir.join(format!("{name}.key")) };
     replace(&files.key, key.serialize_pem().as_bytes(), 0o600)?;
     replace(&files.certificate, certificate.pem().as_bytes(), 0o644)?;
     Ok(files)
+}
+
+/// rcgen's default is P-384, with which each handshake takes several times as long.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 /// Certificate settings: valid for `days`, from a day ago on, because clocks of two machines may differ.

@@ -15,4 +15,4 @@ mod tls;
 
 pub use call::{Call, Caller, NotAllowed, Scope, allowed};
 pub use peer::{Peer, PeerError, Role, peer_of};
-pub use tls::{FollowerTls, Tls, TlsError, TlsFiles};
+pub use tls::{FollowerTls, Tls, TlsError, TlsFiles, install_tls_provider};

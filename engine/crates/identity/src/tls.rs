@@ -234,7 +234,14 @@ impl Shared {
     }
 }
 
+/// Makes ring the cryptography of this process. reqwest needs that before it builds a client, even with a complete configuration.
+pub fn install_tls_provider() {
+    // The call fails only if the provider is installed already.
+    let _ = Arc::unwrap_or_clone(provider()).install_default();
+}
+
 fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange; deny.toml says why aws-lc-rs is not used")]
     let mut provider = ring::default_provider();
     // Prefer AES-128-GCM for TLS 1.3: it needs a quarter less time than AES-256-GCM, which is rustls' first choice.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);

@@ -20,8 +20,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(Arguments { host, port, ca, certificate, key }: Arguments) -> CommandResult {
-    // The call fails only if a provider is set already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    identity::install_tls_provider();
     let tls = Tls::load(TlsFiles { ca, certificate, key })?.client_config();
     let builder = reqwest::blocking::Client::builder().no_proxy().tls_backend_preconfigured((*tls).clone());
     let client = builder.resolve(&host, SocketAddr::from(([127, 0, 0, 1], port))).build()?;

@@ -55,9 +55,7 @@ impl Client {
     /// # Errors
     /// The certificate files cannot be used.
     pub(crate) fn new(tls: &TlsArguments) -> Result<Self, Box<dyn std::error::Error>> {
-        // reqwest needs a process-wide TLS provider even if it gets a complete configuration. The call fails if one is set
-        // already, which is fine.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        identity::install_tls_provider();
         let mut builder = blocking::Client::builder().timeout(TIMEOUT).no_proxy();
         if let Some(files) = tls.files() {
             let config = Tls::load(files)?.client_config();

@@ -50,7 +50,7 @@ pub(crate) enum NoOperator {
     Missing { program: PathBuf, source: std::io::Error },
     #[error(
         "{} needs the Python {}, which this user cannot run: {source}: install Lakebase again, with a Python that all \
-         users can run, such as /usr/bin/python3",
+         users can run",
         program.display(),
         interpreter.display()
     )]

@@ -51,7 +51,7 @@ struct Permit(prometheus_client::metrics::gauge::Gauge);
 impl Permit {
     fn take(owner: &Owner) -> Option<Self> {
         let taken =
-            OPEN.fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| (open < CONNECTIONS_MAX).then_some(open + 1));
+            OPEN.try_update(Ordering::AcqRel, Ordering::Acquire, |open| (open < CONNECTIONS_MAX).then_some(open + 1));
         taken.ok()?;
         let gauge = owner.process.metrics.connections.clone();
         gauge.inc();

@@ -88,8 +88,7 @@ pub(crate) fn open(full_url: &str, environment: &Environment) -> Result<Backend,
         return Err(malformed());
     }
     let (scheme, rest) = url.split_once("://").ok_or_else(malformed)?;
-    // `reqwest` uses the TLS provider of the process. The call fails if one is set already, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    identity::install_tls_provider();
     let (store, writes, prefix): (Arc<dyn ObjectStore>, Writes, &str) = if scheme == "file" {
         let path = PathBuf::from(rest);
         if !path.is_absolute() {

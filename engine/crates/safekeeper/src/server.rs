@@ -59,7 +59,7 @@ struct Permit(&'static AtomicUsize);
 
 impl Permit {
     fn take(free: &'static AtomicUsize) -> Option<Self> {
-        free.fetch_update(Ordering::AcqRel, Ordering::Acquire, |free| free.checked_sub(1)).ok().map(|_| Permit(free))
+        free.try_update(Ordering::AcqRel, Ordering::Acquire, |free| free.checked_sub(1)).ok().map(|_| Permit(free))
     }
 
     /// The further place that a follower needs, and no other caller. The error is the text of the refusal.

@@ -87,7 +87,7 @@ impl Area {
         let gained = elapsed_ns.saturating_mul(WAL_PAGE_BYTES) / page_time_ns;
         let wanted_before = self.wanted_lsn.fetch_max(wanted_lsn, Relaxed).max(self.written_lsn.load(Relaxed));
         let grown = |allowed: u64| allowed.saturating_add(gained).min(wanted_before + SAVED_BYTES_MAX).max(allowed);
-        let (Ok(before) | Err(before)) = self.allowed_lsn.fetch_update(Relaxed, Relaxed, |old| Some(grown(old)));
+        let (Ok(before) | Err(before)) = self.allowed_lsn.try_update(Relaxed, Relaxed, |old| Some(grown(old)));
         grown(before)
     }
 }

@@ -96,13 +96,12 @@ impl Budgets {
         let limit = self.temporary_bytes_max.load(Relaxed);
         let room = if file_bytes <= SMALL_FILE_BYTES { limit } else { limit - (limit / 16).min(RESERVED_BYTES_MAX) };
         let more = |used: u64| Some(used.saturating_add(bytes)).filter(|sum| limit == 0 || !may_fail || *sum <= room);
-        self.temporary_bytes.fetch_update(Relaxed, Relaxed, more).map(drop).map_err(|_| limit)
+        self.temporary_bytes.try_update(Relaxed, Relaxed, more).map(drop).map_err(|_| limit)
     }
 
     /// Counts `bytes` less. PostgreSQL may also remove files that it has found at its start, and that were never counted.
     pub fn release_temporary(&self, bytes: u64) {
-        let _never_refused =
-            self.temporary_bytes.fetch_update(Relaxed, Relaxed, |used| Some(used.saturating_sub(bytes)));
+        let _never_refused = self.temporary_bytes.try_update(Relaxed, Relaxed, |used| Some(used.saturating_sub(bytes)));
     }
 }
 

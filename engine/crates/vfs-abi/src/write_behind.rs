@@ -82,7 +82,7 @@ impl WriteBehind {
                 (other == slot && before.end == blocks.start).then(|| pack(slot, &(before.start..blocks.end)))
             }
         };
-        if self.entries.iter().any(|entry| entry.fetch_update(SeqCst, SeqCst, with_blocks).is_ok()) {
+        if self.entries.iter().any(|entry| entry.try_update(SeqCst, SeqCst, with_blocks).is_ok()) {
             self.futex.fetch_add(1, SeqCst);
         }
     }

@@ -33,37 +33,37 @@ fn is_refused(call: &str, descriptors: [c_int; 2]) -> bool {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __open_2(path: *const c_char, flags: c_int) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { hooks::openat(libc::AT_FDCWD, path, flags, 0) }
+    unsafe { hooks::open_path(libc::AT_FDCWD, path, flags, 0) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __open64_2(path: *const c_char, flags: c_int) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { hooks::openat(libc::AT_FDCWD, path, flags, 0) }
+    unsafe { hooks::open_path(libc::AT_FDCWD, path, flags, 0) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __openat_2(directory: c_int, path: *const c_char, flags: c_int) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { hooks::openat(directory, path, flags, 0) }
+    unsafe { hooks::open_path(directory, path, flags, 0) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __openat64_2(directory: c_int, path: *const c_char, flags: c_int) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { hooks::openat(directory, path, flags, 0) }
+    unsafe { hooks::open_path(directory, path, flags, 0) }
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn openat64(directory: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+unsafe extern "C" fn openat64(directory: c_int, path: *const c_char, flags: c_int, rest: ...) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { hooks::openat(directory, path, flags, mode) }
+    unsafe { hooks::open_path(directory, path, flags, hooks::mode_of(flags, rest)) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn creat(path: *const c_char, mode: mode_t) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { hooks::openat(libc::AT_FDCWD, path, libc::O_CREAT | libc::O_WRONLY | libc::O_TRUNC, mode) }
+    unsafe { hooks::open_path(libc::AT_FDCWD, path, libc::O_CREAT | libc::O_WRONLY | libc::O_TRUNC, mode) }
 }
 
 #[unsafe(no_mangle)]

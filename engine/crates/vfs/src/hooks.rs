@@ -1,8 +1,9 @@
 //! The intercepted calls. Each makes its real call or does what replaces it; `calls.txt` says why each is intercepted.
 //!
-//! `open`, `openat` and `prctl` are variadic in C. On Linux for x86-64 and arm64 a caller passes the integer arguments of a
-//! variadic function in the same registers as those of an ordinary one, so a definition with fixed arguments receives them. An
-//! argument that the caller did not pass is an arbitrary register, which the real function ignores as it does for a C caller.
+//! `prctl` and `fcntl` are variadic in C, and the number of their arguments depends on the command. On Linux for x86-64 and arm64
+//! a caller passes the integer arguments of a variadic function in the same registers as those of an ordinary one, so a definition
+//! with fixed arguments receives them. An argument that the caller did not pass is an arbitrary register, which the real function
+//! ignores as it does for a C caller.
 #![allow(unsafe_code, reason = "exports C functions that take raw pointers")]
 
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
     temporary, wal,
 };
 use core::{
-    ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void},
+    ffi::{CStr, VaList, c_char, c_int, c_uint, c_ulong, c_void},
     ptr::NonNull,
 };
 use libc::{epoll_event, iovec, mode_t, off_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
@@ -80,8 +81,11 @@ pub unsafe fn opened(fd: c_int, path: *const c_char, flags: c_int) -> c_int {
     fd
 }
 
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn openat(directory: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+/// Serves every call that opens a path and returns a descriptor.
+///
+/// # Safety
+/// As for `openat`.
+pub unsafe fn open_path(directory: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
     // SAFETY: the caller's arguments.
     unsafe {
         let unmade = deferred::prepare(directory, path, Need::Contents).err();
@@ -101,16 +105,33 @@ pub unsafe extern "C" fn openat(directory: c_int, path: *const c_char, flags: c_
     }
 }
 
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    // SAFETY: the caller's arguments.
-    unsafe { openat(libc::AT_FDCWD, path, flags, mode) }
+/// Returns the last argument of `open` or `openat`. A caller passes it only with the flags that create a file.
+///
+/// # Safety
+/// `rest` holds the arguments that followed `flags`.
+pub unsafe fn mode_of(flags: c_int, mut rest: VaList<'_>) -> mode_t {
+    // O_TMPFILE includes the bit of O_DIRECTORY.
+    let creates = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    // SAFETY: with these flags, the caller has passed a mode.
+    if creates { unsafe { rest.next_arg() } } else { 0 }
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+unsafe extern "C" fn openat(directory: c_int, path: *const c_char, flags: c_int, rest: ...) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { openat(libc::AT_FDCWD, path, flags, mode) }
+    unsafe { open_path(directory, path, flags, mode_of(flags, rest)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open(path: *const c_char, flags: c_int, rest: ...) -> c_int {
+    // SAFETY: the caller's arguments.
+    unsafe { open_path(libc::AT_FDCWD, path, flags, mode_of(flags, rest)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open64(path: *const c_char, flags: c_int, rest: ...) -> c_int {
+    // SAFETY: the caller's arguments.
+    unsafe { open_path(libc::AT_FDCWD, path, flags, mode_of(flags, rest)) }
 }
 
 #[unsafe(no_mangle)]

@@ -33,7 +33,7 @@ fn compile(facts: &ServerFacts) -> Output {
         ("BUFFER_LOCK", facts.buffer_lock),
     ];
     Command::new("cc")
-        .args(["-fsyntax-only", "-D_GNU_SOURCE", "-I", &pg_config(&programs, "--includedir-server")])
+        .args(["-std=gnu23", "-fsyntax-only", "-D_GNU_SOURCE", "-I", &pg_config(&programs, "--includedir-server")])
         .args(definitions.map(|(name, value)| format!("-DOUR_{name}={value}")))
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/assumptions.c"))
         .output()

@@ -488,7 +488,10 @@ fn worker_terminated_in_a_write_leaves_no_claim() {
     let worker = server.cluster.directory.0.join("worker.so");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/worker.c");
     let mut compiler = std::process::Command::new("cc");
-    compiler.args(["-O2", "-fPIC", "-shared", "-D_GNU_SOURCE", "-I", headers.trim(), "-o"]).arg(&worker).arg(source);
+    compiler
+        .args(["-std=gnu23", "-O2", "-fPIC", "-shared", "-D_GNU_SOURCE", "-I", headers.trim(), "-o"])
+        .arg(&worker)
+        .arg(source);
     crate::cluster::run(&mut compiler);
     server.stop();
     let _pages = Pages::attach(&mut server.cluster, Options::default());

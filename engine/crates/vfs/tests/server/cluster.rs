@@ -132,12 +132,14 @@ extern "C" fn remove_template() {
     assert!(!matches!(removed, Some(Err(_))), "the template stays: {removed:?}");
 }
 
-/// The library that this build made; it lies beside the test program.
+/// The library that this build made. Cargo puts it, like the test program, into `build/vfs/HASH/out`, and tells a test neither
+/// hash. The copy in the profile's own folder would be stale after a `cargo test`.
 pub fn library() -> PathBuf {
     let program = env::current_exe().unwrap();
-    let path = program.parent().unwrap().join(LIBRARY_FILE);
-    assert!(path.exists(), "{} was not built", path.display());
-    path
+    let builds = fs::read_dir(program.ancestors().nth(3).unwrap()).unwrap();
+    let libraries = builds.map(|build| build.unwrap().path().join("out").join(LIBRARY_FILE));
+    let newest = libraries.filter_map(|path| Some((path.metadata().ok()?.modified().unwrap(), path))).max();
+    newest.expect("cargo builds the library before its tests").1
 }
 
 /// A server that is not running.

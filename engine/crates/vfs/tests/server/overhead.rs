@@ -33,7 +33,7 @@ fn warm_read_costs_little_more_than_the_system_call() {
     let mut cluster = Cluster::bare("overhead", ROLE_WRITER);
     let program = cluster.directory.0.join("overhead");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/overhead.c");
-    run(std::process::Command::new("cc").args(["-O2", "-rdynamic", "-o"]).arg(&program).arg(source));
+    run(std::process::Command::new("cc").args(["-std=gnu23", "-O2", "-rdynamic", "-o"]).arg(&program).arg(source));
     let (memory, map): (OwnedFd, _) = region(Layout::new(100, 100).unwrap());
     filled(&map);
     // SAFETY: no pointers.

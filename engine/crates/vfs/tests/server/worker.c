@@ -52,7 +52,7 @@ write_by_worker(PG_FUNCTION_ARGS)
 	};
 	BackgroundWorkerHandle *handle;
 
-	strlcpy(worker.bgw_library_name, PG_GETARG_CSTRING(0), sizeof(worker.bgw_library_name));
+	snprintf(worker.bgw_library_name, sizeof(worker.bgw_library_name), "%s", PG_GETARG_CSTRING(0));
 	if (!RegisterDynamicBackgroundWorker(&worker, &handle))
 		elog(ERROR, "no room for a worker");
 	WaitForBackgroundWorkerShutdown(handle);
