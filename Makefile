@@ -10,8 +10,10 @@ PROFILE ?= dev
 SECONDS_OF_CHAOS ?= 120
 # Not `?=`: other tools leave a PREFIX in the environment.
 PREFIX = /usr/local
-# Built in one cargo call. A different set of packages would get different features and rebuild everything.
-BUILT ?= -p lakebase -p vfs -p compare-pages -p generate-tables
+# What scripts/setup installs; each target that needs more than a lakebase says so.
+export LAKEBASE_SETUP_SUITES ?= $(if $(filter setup,$(MAKECMDGOALS)),tools)
+# The tools are only for tests beyond those of `make test`. One cargo call: more packages can mean more features, and a rebuild.
+BUILT ?= -p lakebase -p vfs $(if $(filter-out demo unit,$(LAKEBASE_SETUP_SUITES)),-p compare-pages -p generate-tables)
 
 # rustup installs cargo there, and set-up does not edit the shell's start-up files.
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -31,14 +33,15 @@ help: ## List the targets
 setup: ## Make this machine ready (Debian 12 or 13; idempotent, says what it does)
 	@$(SETUP)
 
-build: ## Build the engine (PROFILE=dev or release) and write build/env.sh
-	@grep -qs ^LAKEBASE_PG18= build/setup.env || $(SETUP)
+build: setup ## Build the engine (PROFILE=dev or release) and write build/env.sh
 	$(ENGINE) $(COMPILE)
 	@scripts/env $(PROFILE)
 
 # The tests are compiled before the suites start, so that suites with timeouts do not compete with the compiler.
 build-tests: build
 	$(ENGINE) $(CARGO) test --workspace --no-run
+
+generate api-server e2e e2e-ci rehearsal soak-failover: export LAKEBASE_SETUP_SUITES := tools
 
 generate: build ## Regenerate derived files: api/engine_config.py, platform/admin_replies.py, crds/ and the chart's copy, the dashboard, and the pictures, figures and reference in docs/
 	@$(WITH_ENV) scripts/engine-config > build/engine_config.py
@@ -48,10 +51,10 @@ generate: build ## Regenerate derived files: api/engine_config.py, platform/admi
 	@$(VENV)/lakebase-operator crds crds
 	@mkdir -p charts/lakebase-operator/crds-of-the-models
 	@cp crds/*.yaml charts/lakebase-operator/crds-of-the-models/
-	@scripts/dashboard > charts/lakebase-operator/files/dashboard.json
+	@$(VENV)/python scripts/dashboard > charts/lakebase-operator/files/dashboard.json
 	@mkdir -p docs/pictures
-	@scripts/pictures docs/pictures
-	@scripts/figures
+	@$(VENV)/python scripts/pictures docs/pictures
+	@$(VENV)/python scripts/figures
 	@$(WITH_ENV) PYTHONPATH=tests $(VENV)/python scripts/reference docs/reference
 
 docs: build/mkdocs/installed ## Build the manual as a searchable site in build/site/; fails on a broken link
@@ -69,26 +72,27 @@ fmt: ## Format Rust and Python
 	$(VENV)/ruff format --quiet operator packaging tests --config operator/pyproject.toml
 
 lint: export LAKEBASE_SETUP_SUITES := lint
-lint: setup build ## Check formatting, clippy, types and import layers, and compile the library for arm64
+lint: build ## Check formatting, clippy, types and import layers, and compile the library for arm64
 	@scripts/lint
 
 # The planner's random walks take minutes, so they are left to `make check`.
-quick: ## The inner loop, within a minute once built: the pure crates' tests that need no server, and the planner's rules
-	@grep -qs ^LAKEBASE_PG18= build/setup.env || scripts/setup
-	@scripts/quick
+quick: export LAKEBASE_SETUP_SUITES := unit
+quick: setup ## The inner loop, within a minute once built: the pure crates' tests that need no server, and the planner's rules
+	@$(VENV)/python scripts/quick
 	@$(VENV)/pytest -q tests/unit/plan --ignore-glob='*/test_model_check.py' --ignore-glob='*/test_planted_bugs.py'
 
 check: export LAKEBASE_SETUP_SUITES := lint browser integration
-check: setup lint build-tests ## Before a commit: lint, Rust and Python unit tests, documents with their links and commands, the operator's page in a browser
-	@scripts/test rust unit documents browser
+check: lint build-tests ## Before a commit: lint, Rust and Python unit tests, documents with their links and commands, the operator's page in a browser
+	@$(VENV)/python scripts/test rust unit documents browser
 
+demo: export LAKEBASE_SETUP_SUITES := demo
 demo: build ## Start a local lakebase, kill its primary under load, and check that no acknowledged commit is lost
-	@$(WITH_ENV) PYTHONPATH=tests python -m demo
+	@export LAKEBASE_TEST_MAJOR=18; $(WITH_ENV) PYTHONPATH=tests python -m demo
 
 # The first tier needs no further tools, so a newcomer does not wait for Chromium or an S3 server.
-test: export LAKEBASE_SETUP_SUITES := $(if $(ONLY),browser integration)
-test: setup build-tests ## Set up, build, and run the Rust and unit tests, the simulator and one real lakebase (ONLY="rust pooler" for others)
-	@scripts/test $(ONLY)
+test: export LAKEBASE_SETUP_SUITES := $(if $(ONLY),browser integration,unit)
+test: $(if $(ONLY),build-tests,build) ## Set up, build, and run the unit tests, the quicker Rust tests, the simulator and one real lakebase (ONLY="rust pooler" for others)
+	@$(VENV)/python scripts/test $(ONLY)
 
 test-all: ## That, and a test for every promise that needs no Kubernetes
 	@$(MAKE) test ONLY=all
@@ -117,7 +121,7 @@ release: ## Build the artifacts of a release: images, and build/release/ with ch
 	@$(MAKE) wheel-postgres
 	@scripts/release
 
-rehearsal: ## Install the files of `make release` on an empty cluster of kind, which KUBECONFIG names
+rehearsal: setup ## Install the files of `make release` on an empty cluster of kind, which KUBECONFIG names
 	@$(WITH_ENV) pytest -v -s tests/release
 
 api-server: build ## The operator on a real API server, whose nodes are simulated (root; LAKEBASE_KUBERNETES_BIN's programs, or official releases)
@@ -154,7 +158,7 @@ bench: setup ## Benchmark against reference systems; prints a table and writes b
 soak: export LAKEBASE_SETUP_SUITES := integration $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions soak-migrations soak-stores soak-linearizable soak-extensions)
 soak: setup ## More seeds, sizes and repetitions, and the tests that need slow tools: hours (ONLY="soak-redo soak-chaos" for some)
 	@$(MAKE) build PROFILE=release
-	@scripts/test --soak $(ONLY)
+	@$(VENV)/python scripts/test --soak $(ONLY)
 
 soak-failover: build ## Freeze a primary for a minute, then run COUNT=n failovers in a row under load (100), each of a random kind (SEED=x repeats their order); prints the distribution of times
 	@$(WITH_ENV) LAKEBASE_SOAK=1 LAKEBASE_FROZEN_SECONDS=60 pytest tests/integration/test_failover_faults.py -k frozen_primary

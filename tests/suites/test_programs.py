@@ -30,6 +30,16 @@ def test_rust(run: Commands) -> None:
     run.cargo(f"{IN_MEMORY} cd engine; PROPTEST_RNG_SEED=1 cargo test --locked --workspace --tests --no-fail-fast")
 
 
+def test_rust_quick(run: Commands) -> None:
+    """The Rust tests of `make test`: without the crates whose tests compare with PostgreSQL or crash servers for minutes."""
+    slow = " ".join(
+        f"--exclude {crate}" for crate in ("pageserver", "redo", "remote-storage", "shard", "transfer", "vfs")
+    )
+    run.cargo(
+        f"{IN_MEMORY} cd engine; PROPTEST_RNG_SEED=1 cargo test --locked --workspace {slow} --tests --no-fail-fast"
+    )
+
+
 @pytest.mark.promise("No commit and no page is lost when disks, network, clocks and object storage fail together")
 def test_sim(run: Commands) -> None:
     """The machines of the log and of page servers in a simulated world."""

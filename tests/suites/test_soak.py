@@ -97,7 +97,7 @@ def test_soak_outage(run: Commands) -> None:
 
 def test_soak_upgrade(run: Commands) -> None:
     """Lakebases of the released commits, which are built from git, under today's programs and back."""
-    build = f"for commit in bc584d94 85773778 7c589dac 7961f5b6; do {IN_TURN} scripts/released $commit; done;"
+    build = f"for commit in bc584d94 85773778 7c589dac 7961f5b6 1dd8abc1; do {IN_TURN} scripts/released $commit; done;"
     run.pytest("tests/upgrade", before=build)
 
 
