@@ -107,7 +107,6 @@ def test_only_primary_is_kept_until_a_node_takes_its_next_pod(small: Lakebase) -
     small.change(overlay={"compute": {"spec": {"schedulingGates": [{"name": "example.org/never"}]}}})
     wait_for("the reason", lambda: "SchedulingGated" in small.condition("Degraded"), 60, lambda: str(small.status()))
 
-    # Only now: simulated computes report no sessions, so a replica that serves would drain for 30 s.
     small.change(compute={"replicas": 0})
 
     wait_for("the advice", lambda: "tries the changed pod" in str(small.status()), 60, lambda: str(small.status()))

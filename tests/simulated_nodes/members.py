@@ -118,9 +118,17 @@ class Lakebase:
         """Returns the pod UIDs of former primaries that have learnt of a newer term."""
         return [life for life, (agent, _) in self._agents.items() if agent.attempt > 0 and agent.term == 0]
 
+    def tick(self, now: int) -> None:
+        """Lets the computes take a step, unless they have just taken one. Each admin request does that, too."""
+        if now - self._ticked_ms < _TICK_MS:
+            return
+        self._ticked_ms = now
+        for agent, branch in self._agents.values():
+            agent.step([each for each in self._acceptors(branch) if each.serves], now, lambda: next(self._numbers))
+
     def answer(self, member: Member, method: str, target: str, body: Mapping[str, object], now: int) -> Json:
         """Returns a member's response to an admin request; target: path and query. Raises: Refused, with the engine's code."""
-        self._tick(now)
+        self.tick(now)
         parts = urlsplit(target)
         path, query = parts.path.split("/")[1:], dict(parse_qsl(parts.query))
         match member, method, path:
@@ -140,6 +148,10 @@ class Lakebase:
                 return self._answer_for_server(member, method, rest, {**query, **body}, now)
             case Agent(), "GET", ["v1", "status"]:
                 return _compute_status(member, now)
+            case Agent(), "GET", ["v1", "activity"]:
+                # No client ever connects. Without this answer, the operator would let a replica drain for 30 s.
+                idle: Json = {"sessions": [], "recent": [], "subscriptions": 0, "scheduled_jobs": 0, "needs_vacuum": []}
+                return {"running_ms": now - member.since_ms, **idle}
             case Agent(), "POST", ["v1", "grant"]:
                 member.grant(cast("int", body["term"]), str(body["writer"]), bool(body["predecessor_ended"]))
                 return {}
@@ -180,13 +192,6 @@ class Lakebase:
 
     def _acceptors(self, branch: str) -> list[Acceptor]:
         return [each.logs[branch].acceptor for each in self._safekeepers.values() if branch in each.logs]
-
-    def _tick(self, now: int) -> None:
-        if now - self._ticked_ms < _TICK_MS:
-            return
-        self._ticked_ms = now
-        for agent, branch in self._agents.values():
-            agent.step([each for each in self._acceptors(branch) if each.serves], now, lambda: next(self._numbers))
 
 
 def _answer_for_log(

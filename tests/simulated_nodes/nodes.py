@@ -255,6 +255,8 @@ class Nodes:
     async def _end(self, container: Container, exit_code: int, *, hand_over: bool = False) -> None:
         member = container.member
         for _ in range(_HAND_OVER_LOOKS if hand_over else 0):
+            # The operator no longer asks the members of a deleted lakebase, so no request advances their model.
+            container.lakebase.tick(self._now())
             # As the real hook does, stop waiting for a primary that has no quorum.
             if not isinstance(member, Agent) or member.role is not ComputeRole.PRIMARY or not member.quorum:
                 break

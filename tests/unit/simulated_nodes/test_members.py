@@ -73,6 +73,19 @@ def test_only_the_former_primary_is_deposed() -> None:
     assert lives.lakebase.deposed() == ["life-0"]
 
 
+def test_a_primary_loses_its_quorum_without_any_request() -> None:
+    """Otherwise the primary of a deleted lakebase would wait for a successor before its pod ends."""
+    lives = Lives()
+    lives.grant(0, 1)
+    assert lives.state(0) == ("primary", "running", True)
+    for safekeeper in lives.safekeepers:
+        lives.lakebase.stop(safekeeper, lives.now)
+
+    lives.lakebase.tick(lives.now + 200)
+
+    assert not lives.computes[0].quorum
+
+
 def test_a_safekeeper_keeps_its_log_over_a_restart() -> None:
     """The log belongs to the disk. A safekeeper on an empty disk has no log."""
     lives = Lives()
@@ -107,4 +120,5 @@ def test_replies_fit_the_models_of_the_engine(tmp_path: Path) -> None:
     replies.Moment.model_validate(lives.ask(server, "GET", "/v1/moment"))
     for compute in lives.computes:
         replies.ComputeStatus.model_validate(lives.ask(compute, "GET", "/v1/status"))
+        replies.Activity.model_validate(lives.ask(compute, "GET", "/v1/activity"))
     replies.Fenced.model_validate(lives.ask(safekeeper, "POST", f"{LOG}/fence", {"term": 2, "writer": "writer-1"}))
