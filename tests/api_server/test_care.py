@@ -72,33 +72,34 @@ def test_an_idle_lakebase_is_not_written_even_by_a_restarted_operator(
 
 @pytest.mark.promise("A deleted Service, Secret or policy is made again, and no pod restarts")
 @pytest.mark.parametrize(
-    "which",
+    "objects",
     [
-        "service/demo-rw",
-        "service/demo-r",
-        "service/demo-sk-0",
-        "endpointslice/demo-rw",
-        "endpointslice/demo-r",
-        "configmap/demo-ps-0",
-        "secret/demo-sk-0-tls",
-        "secret/demo-app",
-        "secret/demo-ca",
-        "safekeeper/demo-sk-1",
-        "pageservershard/demo-ps-0",
-        "compute/demo-1",
-        "poddisruptionbudget/demo-sk",
-        "poddisruptionbudget/demo-computes",
-        "networkpolicy/demo-members",
+        pytest.param(
+            (
+                *("service/demo-rw", "service/demo-r", "service/demo-sk-0", "configmap/demo-ps-0"),
+                *("secret/demo-sk-0-tls", "secret/demo-app"),
+                *("safekeeper/demo-sk-1", "pageservershard/demo-ps-0", "compute/demo-1"),
+                *("poddisruptionbudget/demo-sk", "poddisruptionbudget/demo-computes", "networkpolicy/demo-members"),
+            ),
+            id="independent objects",
+        ),
+        # These two rows are apart because a new Service could bring new slices, and a new authority new certificates.
+        pytest.param(("endpointslice/demo-rw", "endpointslice/demo-r"), id="slices"),
+        pytest.param(("secret/demo-ca",), id="authority"),
     ],
 )
-def test_deleted_object_is_recreated(lakebase: Lakebase, shared: DirectNamespace, which: str) -> None:
-    """A user or a pruning tool may delete any object. Recreating the object restarts no pod."""
-    before, present = uid(lakebase, which), lakebase.pods()
-    assert before
+def test_deleted_objects_are_recreated(lakebase: Lakebase, shared: DirectNamespace, objects: tuple[str, ...]) -> None:
+    """A user or a pruning tool may delete any object. Recreating the objects restarts no pod."""
+    before, present = {which: uid(lakebase, which) for which in objects}, lakebase.pods()
+    assert all(before.values()), before
 
-    shared.remove(*which.split("/"))
+    for which in objects:
+        shared.remove(*which.split("/"))
 
-    wait_for(f"another {which}", lambda: uid(lakebase, which) not in ("", before), 60)
+    def missing() -> list[str]:
+        return [which for which in objects if uid(lakebase, which) in ("", before[which])]
+
+    wait_for("new objects", lambda: not missing(), 60, lambda: str(missing()))
     lakebase.wait_ready()
     assert lakebase.pods() == present
 
@@ -161,26 +162,26 @@ def declared(lakebase: Lakebase, which: str) -> Document:
 
 
 @pytest.mark.promise("An object that was edited by hand is put right, and what others add to it stays")
-@pytest.mark.parametrize(
-    ("which", "changed"),
-    [
-        ("service/demo-rw", {"spec": {"ports": [{"name": "postgres", "port": 6432, "protocol": "TCP"}]}}),
-        ("service/demo-sk-0", {"spec": {"selector": None}}),
-        ("endpointslice/demo-rw", {"endpoints": []}),
-        ("configmap/demo-ps-0", {"data": {"pageserver.toml": None}}),
-        ("safekeeper/demo-sk-1", {"spec": {"member": 7}}),
-        ("poddisruptionbudget/demo-sk", {"spec": {"minAvailable": 0}}),
-        ("networkpolicy/demo-members", {"spec": {"ingress": []}}),
-    ],
-)
-def test_edited_object_is_reverted(lakebase: Lakebase, simulation: Simulation, which: str, changed: Document) -> None:
-    """After reverting a manual edit, the operator stops writing, and no pod has restarted."""
-    before, present = declared(lakebase, which), lakebase.pods()
+def test_edited_objects_are_reverted(lakebase: Lakebase, simulation: Simulation) -> None:
+    """After reverting manual edits, the operator stops writing, and no pod has restarted."""
+    edits: dict[str, Document] = {
+        "service/demo-rw": {"spec": {"ports": [{"name": "postgres", "port": 6432, "protocol": "TCP"}]}},
+        "service/demo-sk-0": {"spec": {"selector": None}},
+        "endpointslice/demo-rw": {"endpoints": []},
+        "configmap/demo-ps-0": {"data": {"pageserver.toml": None}},
+        "safekeeper/demo-sk-1": {"spec": {"member": 7}},
+        "poddisruptionbudget/demo-sk": {"spec": {"minAvailable": 0}},
+        "networkpolicy/demo-members": {"spec": {"ingress": []}},
+    }
+    before, present = {which: declared(lakebase, which) for which in edits}, lakebase.pods()
 
-    said = lakebase.namespace.kubectl("patch", which, "--type=merge", "--patch", json.dumps(changed))
+    for which, edit in edits.items():
+        assert "no change" not in lakebase.namespace.kubectl("patch", which, "--type=merge", "-p", json.dumps(edit))
 
-    assert "no change" not in said
-    wait_for(f"{which} is as it was", lambda: declared(lakebase, which) == before, 60)
+    def edited() -> list[str]:
+        return [which for which in edits if declared(lakebase, which) != before[which]]
+
+    wait_for("all objects are as they were", lambda: not edited(), 60, lambda: str(edited()))
     simulation.wait_quiet(2)
     lakebase.wait_ready()
     assert lakebase.pods() == present
@@ -308,10 +309,23 @@ def requesting(cpu: str) -> Document:
 @pytest.mark.parametrize(
     ("overlay", "words"),
     [
-        pytest.param({"spec": {"nodeSelector": {"ssd": True}}}, "cannot unmarshal bool", id="400"),
-        pytest.param(requesting("two"), "quantities must match the regular expression", id="400 of a quantity"),
+        # The next test has this overlay for safekeepers.
+        pytest.param(
+            {"spec": {"nodeSelector": {"ssd": True}}}, "cannot unmarshal bool", id="400", marks=pytest.mark.soak
+        ),
+        pytest.param(
+            requesting("two"),
+            "quantities must match the regular expression",
+            id="400 of a quantity",
+            marks=pytest.mark.soak,
+        ),
         pytest.param({"metadata": {"labels": {"team": "a b"}}}, "a valid label must be", id="422"),
-        pytest.param({"spec": {"priorityClassName": "none-such"}}, "no PriorityClass with name none-such", id="403"),
+        pytest.param(
+            {"spec": {"priorityClassName": "none-such"}},
+            "no PriorityClass with name none-such",
+            id="403",
+            marks=pytest.mark.soak,
+        ),
         pytest.param({"spec": {"hostNetwork": True}}, "violates PodSecurity", id="403 of a policy"),
     ],
 )
@@ -441,6 +455,7 @@ def test_page_servers_come_and_go_with_all_their_objects(lakebase: Lakebase) -> 
 
 
 @pytest.mark.promise("An idle lakebase causes no writes to the API server")
+@pytest.mark.soak
 def test_autoscale_keeps_its_limits_and_writes_nothing_while_idle(lakebase: Lakebase, simulation: Simulation) -> None:
     """Shards above the limit merge. The loads stay in the operator's memory."""
     lakebase.change(pageServers={"shards": 2})

@@ -45,8 +45,8 @@ def wait_following(operator: OperatorProcess, since: int) -> None:
 @pytest.mark.parametrize(
     ("status", "seconds"),
     [
-        pytest.param(409, 5, id="conflicts"),
-        pytest.param(429, 5, id="too many requests"),
+        pytest.param(409, 5, id="conflicts", marks=pytest.mark.soak),
+        pytest.param(429, 5, id="too many requests", marks=pytest.mark.soak),
         pytest.param(500, 5, id="errors"),
         # Longer than the operator's request timeout.
         pytest.param(SILENT, 12, id="silence"),

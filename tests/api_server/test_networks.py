@@ -12,17 +12,17 @@ from simulated_nodes.simulation import Simulation
 
 Families = list[IpFamily]
 _QUIET_SECONDS = 3.0
+_DUAL_STACK = None
+"""The default of `conftest.py`, IPv4 before IPv6. Tests on that cluster share the lakebase of the other modules."""
 
-pytestmark = pytest.mark.parametrize(
-    "families",
-    [
-        # The default of `conftest.py`, so these tests share the lakebase of the other modules.
-        pytest.param(None, id="IPv4,IPv6"),
-        "IPv6",
-        *(pytest.param(each, marks=pytest.mark.soak) for each in ("IPv6,IPv4", "IPv4")),
-    ],
-    indirect=True,
-)
+
+def on_clusters(*in_ci: str | None) -> pytest.MarkDecorator:
+    """Runs a test on clusters with these families, and in `make soak` on all others, too."""
+    clusters = [
+        pytest.param(it, id=it or "IPv4,IPv6", marks=() if it in in_ci else pytest.mark.soak)
+        for it in (_DUAL_STACK, "IPv6", "IPv6,IPv4", "IPv4")
+    ]
+    return pytest.mark.parametrize("families", clusters, indirect=True)
 
 
 def read(lakebase: Lakebase, resource: str, name: str) -> Any:
@@ -66,6 +66,7 @@ def fail_over(lakebase: Lakebase, simulation: Simulation) -> None:
 
 
 @pytest.mark.promise("Services follow a failover on clusters with IPv6 or with both families")
+@on_clusters(_DUAL_STACK, "IPv6")
 def test_endpoints_have_the_clusters_first_family_and_follow_a_failover(
     lakebase: Lakebase, simulation: Simulation, operator: OperatorProcess, families: Families
 ) -> None:
@@ -81,6 +82,7 @@ def test_endpoints_have_the_clusters_first_family_and_follow_a_failover(
 
 
 @pytest.mark.promise("Services follow a failover on clusters with IPv6 or with both families")
+@on_clusters(_DUAL_STACK)
 def test_dual_stack_can_be_switched_on_and_off(lakebase: Lakebase, simulation: Simulation, families: Families) -> None:
     """The API server keeps a Service's policy if the field is merely left out. Only computes of an IPv4 cluster restart."""
     both = {"ipFamilyPolicy": "PreferDualStack"}
@@ -102,6 +104,7 @@ def test_dual_stack_can_be_switched_on_and_off(lakebase: Lakebase, simulation: S
 
 
 @pytest.mark.promise("Services follow a failover on clusters with IPv6 or with both families")
+@on_clusters("IPv6")
 def test_required_dual_stack_is_met_or_named_and_holds_no_failover_up(
     lakebase: Lakebase, simulation: Simulation, families: Families
 ) -> None:
