@@ -160,6 +160,7 @@ def test_a_lakebase_by_hand() -> None:
     shutil.rmtree(home)
 
 
+@pytest.mark.soak
 @pytest.mark.promise("The commands of the manual work as they are written")
 def test_the_documented_imports_and_exports_work() -> None:
     """Runs the documented dump, import and export, then removes the lakebase from its bucket. The test changes only addresses and

@@ -609,6 +609,8 @@ def test_side_effects_of_owners_functions_stop_the_revert(lakebase: LocalLakebas
     assert rows(app, "TABLE t") == rows(app, "TABLE other") == []
 
 
+@pytest.mark.promise("A revert takes back one transaction, and keeps all others")
+@pytest.mark.soak
 def test_revert_finds_the_blocks_of_an_unvacuumed_table_in_the_wal(lakebase: LocalLakebase, app: Connection) -> None:
     """The table has a block for each row, and too many for the visibility map to be the shorter way."""
     commit(app, mistakes.wide_table("wide", 1500))

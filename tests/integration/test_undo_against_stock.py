@@ -501,7 +501,8 @@ def judge_history(lakebase: LocalLakebase, stock: StockServer, seed: int, *, fai
 
 
 @pytest.mark.promise("A revert takes back one transaction, and keeps all others")
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 12))])
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(12))
 @pytest.mark.usefixtures("app")
 def test_several_mistakes_go_back_by_columns_as_one(lakebase: LocalLakebase, stock: StockServer, seed: int) -> None:
     """Right transactions commit between them in the same rows, and clients write all the time. Even seeds have a failover."""
@@ -537,16 +538,13 @@ def test_planted_bug_is_noticed(
         judge_history(lakebase, stock, 0, fails_over=False)
 
 
-SEEDS_IN_CI = {drawn_mistakes.pagila: (6,), drawn_mistakes.generated: (4,)}
-"""The first has a subscriber and a TRUNCATE. The second changes keys, and needs the application's search_path."""
-
-
 @pytest.mark.promise("A revert takes back one transaction, and keeps all others")
 @pytest.mark.promise("The statements that `recover` prints put a dropped table back as it was")
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("draw", "seed"),
     [
-        pytest.param(draw, seed, marks=() if seed in SEEDS_IN_CI[draw] else pytest.mark.soak)
+        (draw, seed)
         for draw, seeds in ((drawn_mistakes.pagila, 8), (drawn_mistakes.generated, 16))
         for seed in range(seeds)
     ],
@@ -617,6 +615,7 @@ def test_planted_bug_for_one_customer_is_noticed(
 
 
 @pytest.mark.promise("One customer returns to a time, and all others keep their commits")
+@pytest.mark.soak
 def test_customer_of_pagila_goes_back_while_others_rent(lakebase: LocalLakebase, stock: StockServer) -> None:
     """From Python, with a time. Films and addresses are shared, so they keep their changes, and the preview says so.
 
