@@ -3,21 +3,15 @@
 
 import io.debezium.engine.DebeziumEngine;
 import io.debezium.engine.format.Json;
-import java.io.FileOutputStream;
-import java.io.FileReader;
-import java.io.PrintStream;
-import java.util.Properties;
 
-public class Consumer {
-    public static void main(String[] arguments) throws Exception {
-        var properties = new Properties();
-        try (var file = new FileReader(arguments[0])) {
-            properties.load(file);
-        }
-        var keys = new PrintStream(new FileOutputStream(arguments[1], true), true);
-        while (true) {
-            DebeziumEngine.create(Json.class).using(properties).notifying(change -> keys.println(change.key())).build().run();
-            Thread.sleep(1000);
-        }
+void main(String[] arguments) throws Exception {
+    var properties = new Properties();
+    try (var file = new FileReader(arguments[0])) {
+        properties.load(file);
+    }
+    var keys = new PrintStream(new FileOutputStream(arguments[1], true), true);
+    while (true) {
+        DebeziumEngine.create(Json.class).using(properties).notifying(change -> keys.println(change.key())).build().run();
+        Thread.sleep(1000);
     }
 }

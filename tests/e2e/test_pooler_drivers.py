@@ -1,6 +1,6 @@
 """Four drivers through two poolers that were added to a running lakebase: schema, cancel, migration.
 
-The drivers run on this machine and connect to a node's port. They need uv, Java 17, Maven, node and npm. Each program in
+The drivers run on this machine and connect to a node's port. They need uv, Java 25, Maven and Node.js 26. Each program in
 `drivers/` answers a line with a line: `open PATH` logs in anew, `run SQL` prints the first row, `start SQL` does not wait, and
 `cancel` cancels that statement.
 """
@@ -65,14 +65,15 @@ def install(driver: str, directory: Path) -> list[str]:
     """Fetches a driver, and returns the command of its program."""
     match driver:
         case "jdbc":
-            artifact = "-Dartifact=org.postgresql:postgresql:42.7.7"
+            artifact = "-Dartifact=org.postgresql:postgresql:42.7.15"
             run("mvn", "--quiet", "dependency:copy", artifact, f"-DoutputDirectory={directory}", seconds=300)
             return ["java", "--class-path", str(next(directory.glob("*.jar"))), str(DRIVERS / "Jdbc.java")]
         case "node-pg":
-            run("npm", "install", "--ignore-scripts", "--no-audit", "--prefix", str(directory), "pg@8.16.3")
+            (DRIVERS / "package.json").copy_into(directory)
+            run("npm", "install", "--engine-strict", "--ignore-scripts", "--no-audit", "--prefix", str(directory))
             return ["env", f"NODE_PATH={directory / 'node_modules'}", "node", str(DRIVERS / "node_pg.js")]
         case "asyncpg":
-            run("uv", "pip", "install", "--python", sys.executable, "--target", str(directory), "asyncpg==0.30.0")
+            run("uv", "pip", "install", "--python", sys.executable, "--target", str(directory), "asyncpg==0.32.0")
             return ["env", f"PYTHONPATH={directory}", sys.executable, str(DRIVERS / "with_asyncpg.py")]
         case _:
             return [sys.executable, str(DRIVERS / "with_psycopg.py")]

@@ -71,8 +71,8 @@ def wait_refused(log: Path, slot: str) -> None:
 def debezium(lakebase: LocalLakebase, publication: str, directory: Path) -> AbstractContextManager[Receiver]:
     """Debezium's embedded engine, which creates the slot `debezium`. It takes no snapshot, which could hide a gap."""
     source, libraries = TOP / "tests/debezium", directory / "libraries"
-    fetch = ["mvn", "--quiet", "--batch-mode", "dependency:copy-dependencies", f"-DoutputDirectory={libraries}"]
-    subprocess.run(fetch, cwd=source, check=True)
+    fetch = ["mvn", "--quiet", "--batch-mode", "validate", "dependency:copy-dependencies"]
+    subprocess.run([*fetch, f"-DoutputDirectory={libraries}"], cwd=source, check=True)
     login = conninfo_to_dict(lakebase.dsn())
     properties = {
         "name": "ledger",

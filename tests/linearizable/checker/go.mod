@@ -1,6 +1,6 @@
 module checker
 
-go 1.19
+go 1.27
 
 // Porcupine (MIT) decides whether a history is linearizable.
 require github.com/anishathalye/porcupine v1.3.1
