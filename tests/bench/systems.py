@@ -213,8 +213,8 @@ class Lakebase(System):
             lakebase.environment |= {
                 "LAKEBASE_BIN": str(programs),
                 "LAKEBASE_VFS": str(programs / "liblakebase_vfs.so"),
-                "PYTHONPATH": str(released / "operator" / "src"),
             }
+            lakebase.python = released / "operator/.venv/bin/python"
         self._objects = lakebase.directory.root / "objects"
         if rig and rig.s3_environment:
             self._objects = rig.bucket / NAME

@@ -27,7 +27,7 @@ from lakebase_testing.kubernetes_branch import Branch
 from lakebase_testing.kubernetes_operator import operator_kubectl, wait_operator
 from lakebase_testing.kubernetes_tellers import pooled_client, unnoticed
 
-RELEASED = "7c589dac"
+RELEASED = "1dd8abc1"
 _OPERATOR_IMAGE = ENGINE_IMAGE.replace("/engine:", "/operator:")
 # Eight members restart one at a time, on nodes that share two cores with the load.
 _ROLLOUT_SECONDS = 600
@@ -53,8 +53,6 @@ def released(usual_release: None) -> Iterator[None]:
 def lakebase(released: None, namespace: Namespace) -> Lakebase:
     """A lakebase of the release, with a pooler and logical decoding."""
     del released  # Requested only so that the release is installed.
-    # The release's engine leaves a header unsigned, which Amazon refuses. Its users have other stores.
-    namespace.start_object_store(has_amazon_rules=False)
     found = Lakebase(
         namespace,
         postgres={"parameters": {"wal_level": "logical"}},

@@ -113,9 +113,9 @@ class Namespace:
         if has_object_store:
             self.start_object_store()
 
-    def start_object_store(self, *, has_amazon_rules: bool = True) -> None:
+    def start_object_store(self) -> None:
         """Starts or replaces the object store; returns when it answers."""
-        self.kubectl("apply", "-f", "-", text=object_store(has_amazon_rules=has_amazon_rules))
+        self.kubectl("apply", "-f", "-", text=object_store())
         self.kubectl("rollout", "status", "deployment/objectstore", "--timeout=180s", seconds=200)
 
     def kubectl(self, *arguments: str, text: str | None = None, seconds: float = _COMMAND_SECONDS) -> str:
@@ -151,9 +151,9 @@ class Namespace:
         kubectl("delete", "namespace", self.name, "--ignore-not-found", how, seconds=seconds + _KUBECTL_SECONDS)
 
 
-def object_store(*, has_amazon_rules: bool = True) -> str:
+def object_store() -> str:
     """Returns examples/objectstore.yaml, changed to run on the control plane's node, which no test stops: a real store survives
-    such faults, too. With `has_amazon_rules`, clients reach it through the front that enforces them.
+    such faults, too. Clients reach it through the front that enforces Amazon's rules.
     """
     documents = cast("list[Document]", list(yaml.safe_load_all((TOP / "examples" / "objectstore.yaml").read_text())))
     server = cast("dict[str, dict[str, Document]]", next(each for each in documents if each["kind"] == "Deployment"))
@@ -162,11 +162,10 @@ def object_store(*, has_amazon_rules: bool = True) -> str:
     pod = cast("dict[str, Document]", server["spec"]["template"])["spec"]
     [s3] = cast("list[Document]", pod["containers"])
     s3["resources"] = _SHARE
-    if has_amazon_rules:
-        front = s3 | {"name": "front", "image": "lakebase/s3-front:dev", "args": [":9000", "127.0.0.1:9001"]}
-        s3["args"] = [word.replace(":9000", "127.0.0.1:9001") for word in cast("list[str]", s3["args"])]
-        del s3["ports"], s3["readinessProbe"]
-        pod["containers"] = [s3, front]
+    front = s3 | {"name": "front", "image": "lakebase/s3-front:dev", "args": [":9000", "127.0.0.1:9001"]}
+    s3["args"] = [word.replace(":9000", "127.0.0.1:9001") for word in cast("list[str]", s3["args"])]
+    del s3["ports"], s3["readinessProbe"]
+    pod["containers"] = [s3, front]
     pod |= {"tolerations": [{"key": _CONTROL_PLANE, "operator": "Exists"}], "affinity": {"nodeAffinity": preferred}}
     return yaml.safe_dump_all(documents)
 

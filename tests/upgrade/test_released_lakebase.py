@@ -41,7 +41,8 @@ class Version:
 
     engine: Path
     vfs: Path
-    operator_source: Path
+    python: Path
+    """The interpreter of the environment in which that operator is installed."""
 
 
 @pytest.mark.promise("What an earlier release has stored still opens")
@@ -143,7 +144,8 @@ def test_released_branches_kept_states_and_backups_open_and_can_go_back(tmp_path
 
 
 @pytest.mark.promise("What an earlier release has stored still opens")
-def test_a_released_lakebase_of_18_opens_after_a_crash_and_can_go_back(tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", ["7c589dac", "1dd8abc1"])
+def test_a_released_lakebase_of_18_opens_after_a_crash_and_can_go_back(tmp_path: Path, commit: str) -> None:
     """7c589dac added manifest 4, control file 3, branch list 2, backup record 2, compressed archives, slots and hot blocks.
 
     Its programs write all of them here. They are killed, so that the last row is only in the log and in the archive.
@@ -151,7 +153,7 @@ def test_a_released_lakebase_of_18_opens_after_a_crash_and_can_go_back(tmp_path:
     backups = f"file://{tmp_path}/backups"
     with LocalLakebase(major=18, parameters={"wal_level": "logical"}, up=False) as lakebase:
         lakebase.change(backup={"to": {"url": backups}, "schedule": "0 0 29 2 *", "prove": "never"})
-        released = install_released("7c589dac", lakebase.root / "released")
+        released = install_released(commit, lakebase.root / "released")
         start(lakebase, released)
         sql(lakebase, "alter system set work_mem = '7MB'")
         write_table(lakebase, 0)
@@ -299,7 +301,7 @@ def test_a_released_engine_refuses_a_lakebase_of_18_and_removes_nothing(commit: 
             return {path: hashlib.sha256(path.read_bytes()).digest() for path in files}
 
         before = stored()
-        choose(lakebase, Version(released.engine, released.vfs, checkout().operator_source))
+        choose(lakebase, Version(released.engine, released.vfs, checkout().python))
         assert lakebase.up("--timeout=15", check=False).returncode != 0
         assert "format version 3" in lakebase.directory.log(f"{NAME}-sk-0").read_text()
         assert "manifest format 4 is not known" in lakebase.directory.log(page_server(NAME, 0)).read_text()
@@ -312,14 +314,14 @@ def test_a_released_engine_refuses_a_lakebase_of_18_and_removes_nothing(commit: 
 
 def checkout() -> Version:
     """Today's programs."""
-    return Version(environment().lakebase.resolve(), environment().vfs.resolve(), TOP.resolve() / "operator/src")
+    return Version(environment().lakebase.resolve(), environment().vfs.resolve(), Path(sys.executable))
 
 
 def install_released(commit: str, target: Path) -> Version:
     """Copies the released engine to where PostgreSQL's user can read the library."""
     built = Path(subprocess.check_output([TOP / "scripts" / "released", commit], text=True).strip())
     shutil.copytree(built / "bin", target)
-    return Version(target / "lakebase", target / "liblakebase_vfs.so", built / "operator" / "src")
+    return Version(target / "lakebase", target / "liblakebase_vfs.so", built / "operator/.venv/bin/python")
 
 
 def install_over(old: Version) -> Version:
@@ -327,16 +329,13 @@ def install_over(old: Version) -> Version:
     today = checkout()
     for source, target in ((today.engine, old.engine), (today.vfs, old.vfs)):
         Path(shutil.copy(source, target.with_suffix(".new"))).replace(target)
-    return Version(old.engine, old.vfs, today.operator_source)
+    return Version(old.engine, old.vfs, today.python)
 
 
 def choose(lakebase: LocalLakebase, version: Version) -> None:
     """Makes the following commands those of `version`."""
-    lakebase.environment |= {
-        "LAKEBASE_BIN": str(version.engine.parent),
-        "LAKEBASE_VFS": str(version.vfs),
-        "PYTHONPATH": str(version.operator_source),
-    }
+    lakebase.environment |= {"LAKEBASE_BIN": str(version.engine.parent), "LAKEBASE_VFS": str(version.vfs)}
+    lakebase.python = version.python
 
 
 def start(lakebase: LocalLakebase, version: Version) -> None:
@@ -345,11 +344,9 @@ def start(lakebase: LocalLakebase, version: Version) -> None:
     lakebase.up()
     status = lakebase.wait_ready()
     # A pooler is a Python program.
-    assert lakebase.programs() - {Path(sys.executable).resolve()} == {version.engine}
+    assert lakebase.programs() - {version.python.resolve()} == {version.engine}
     assert str(version.vfs) in Path(f"/proc/{lakebase.postmaster(status.primary).pid}/maps").read_text()
-    line = [sys.executable, "-c", "import lakebase_operator; print(lakebase_operator.__file__)"]
-    imported = subprocess.check_output(line, env=procfs.environment(lakebase.process(OPERATOR).pid), text=True)
-    assert Path(imported).is_relative_to(version.operator_source)
+    assert procfs.command(lakebase.process(OPERATOR).pid)[0] == str(version.python)
 
 
 def roll(lakebase: LocalLakebase, version: Version) -> None:
