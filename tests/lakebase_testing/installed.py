@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,6 +13,8 @@ from lakebase_testing.environment import IS_SOAK, as_ordinary_user, environment,
 
 # For a command on a busy machine; `up` itself gives up after 300 s.
 SECONDS_MAX = 1000 if IS_SOAK else 400
+# The tests' own Python is an older one, for the sake of the lakehouse.
+LATEST_PYTHON = "3.15"
 
 
 @dataclass(frozen=True)
@@ -30,13 +31,14 @@ class Installation:
     def install(self, *arguments: str, with_pip: bool = False, into: str = "venv") -> None:
         """Installs packages. The user owns them afterwards, or Python would compile them again at each start.
 
-        into: a virtual environment in the home directory, which is created if it is missing.
+        into: a virtual environment in the home directory. If it is missing, it is created with the Python of `venv`.
+        with_pip: may build a package; otherwise all must have wheels.
         """
         python = self.home / into / "bin" / "python"
         if not python.exists():
-            subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.home / into], check=True)
+            subprocess.run(["uv", "venv", "--quiet", "--python", self.venv, self.home / into], check=True)
         # Copies, because the change of owner below would reach uv's cache through hard links.
-        uv = ["uv", "pip", "install", "--python", python, "--link-mode", "copy"]
+        uv = ["uv", "pip", "install", "--python", python, "--link-mode", "copy", "--only-binary", ":all:"]
         install = [python, "-m", "pip", "install"] if with_pip else uv
         subprocess.run([*install, "--quiet", *arguments], cwd=self.home, check=True)
         if is_root():
@@ -73,17 +75,18 @@ class Installation:
 
 
 @contextmanager
-def installed(requirement: str, *, with_pip: bool = False) -> Generator[Installation]:
+def installed(requirement: str, *, with_pip: bool = False, python: str = "") -> Generator[Installation]:
     """Installs a wheel or a URL into an empty virtual environment. At the end, stops its lakebases and removes everything.
 
     Dependencies have the versions of the lock file, so that a new release of one cannot fail a test. uv has them in its cache.
+
+    python: the path of another Python than the latest.
     """
     installation = Installation(home := scratch("wheel"))
     try:
         locked = home / "constraints.txt"
-        subprocess.run(
-            [sys.executable, "-m", "venv", *([] if with_pip else ["--without-pip"]), installation.venv], check=True
-        )
+        venv = [python or _latest_python(), "-m", "venv", *([] if with_pip else ["--without-pip"])]
+        subprocess.run([*venv, installation.venv], check=True)
         export = [
             "uv",
             "export",
@@ -105,6 +108,13 @@ def installed(requirement: str, *, with_pip: bool = False) -> Generator[Installa
         for settings in list(home.glob("*/settings.json")):
             installation.shell(f"lakebase down --delete-data --dir {settings.parent}")
         shutil.rmtree(home)
+
+
+def _latest_python() -> str:
+    """Returns the path of a Python of `LATEST_PYTHON` that the ordinary user can run."""
+    downloads = os.environ.get("UV_PYTHON_INSTALL_DIR", TOP / "build" / "python")
+    command = [TOP / "scripts" / "python", *(["--public"] if is_root() else []), downloads, LATEST_PYTHON]
+    return subprocess.check_output(command, env=os.environ | {"LAKEBASE_PYTHON": ""}, text=True).strip()
 
 
 def check_getting_started(installation: Installation) -> None:

@@ -15,7 +15,7 @@ import pytest
 from lakebase_operator.platform.local import procfs
 from lakebase_testing.documents import TOP, blocks
 from lakebase_testing.environment import IS_SOAK, environment
-from lakebase_testing.installed import Installation
+from lakebase_testing.installed import LATEST_PYTHON, Installation
 from lakebase_testing.waiting import wait_for
 
 TESTS = 100 if IS_SOAK else 3
@@ -112,8 +112,9 @@ def projects(user: Installation, shop: Path, extra: dict[str, str], first_up: st
     """Checks afterwards that no branch is left, and that the lakebase has not got a project's tables or a test database."""
     yield (made := Projects(user, shop, {**extra, "TESTS": str(TESTS)}))
     assert made.branches() == set()
-    assert made.ask_lakebase("SELECT datname FROM pg_database WHERE NOT datistemplate ORDER BY 1") == "app\npostgres"
-    assert made.ask_lakebase("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == ""
+    databases = "SELECT datname FROM pg_database WHERE NOT datistemplate ORDER BY 1"
+    tables = "SELECT tablename FROM pg_tables WHERE schemaname = 'public'"
+    assert made.ask_lakebase(f"{databases}; {tables}") == "app\npostgres"
 
 
 @pytest.mark.promise("The fixture lakebase_branch gives each test a fresh branch of one seed")
@@ -123,6 +124,7 @@ def test_each_test_of_two_workers_gets_exactly_what_one_seed_left(projects: Proj
 
     said = projects.run(root, f"{PYTEST} -n 2")
 
+    assert f" -- Python {LATEST_PYTHON}." in said
     assert f" {TESTS} passed" in said
     assert (root / "seeded").read_text() == "once"
     # Unlogged tables that refer to each other cannot be made logged.

@@ -15,7 +15,16 @@ from packaging.requirements import Requirement
 
 from lakebase_testing.documents import TOP
 from lakebase_testing.environment import environment, is_root, scratch
-from lakebase_testing.installed import Installation, check_getting_started
+from lakebase_testing.installed import LATEST_PYTHON, Installation, check_getting_started
+
+SMALLEST = """
+apiVersion: lakebase.dev/v1alpha1
+kind: LakebaseCluster
+metadata: {name: small}
+spec:
+  compute: {replicas: 0}
+  pageServers: {shards: 1}
+"""
 
 
 def test_wheel_has_a_manylinux_tag_and_the_operators_metadata(wheel: Path) -> None:
@@ -77,7 +86,8 @@ def test_help_lists_every_local_command(user: Installation) -> None:
 
 @pytest.mark.promise("The wheel alone gives an ordinary user a lakebase that survives its primary")
 def test_a_row_survives_the_primary_without_checkout_or_manifest(user: Installation) -> None:
-    """The first steps of the manual."""
+    """The first steps of the manual, on the latest Python, for which every dependency has come as a wheel."""
+    assert user.output("venv/bin/python --version").startswith(f"Python {LATEST_PYTHON}.")
     check_getting_started(user)
 
 
@@ -85,9 +95,10 @@ def test_a_row_survives_the_primary_without_checkout_or_manifest(user: Installat
 def test_root_can_name_a_user_whose_group_has_another_name(user: Installation) -> None:
     """Regression: without a user postgres, `nobody` is the obvious choice, but Debian calls its group `nogroup`."""
     place = scratch("as-root")
+    (place / "small.yaml").write_text(SMALLEST)
     variables = {"LAKEBASE_PG_USER": "nobody", "PYTHONDONTWRITEBYTECODE": "1"}
     try:
-        up = user.shell(f"lakebase up --dir {place}/new --timeout 120", variables, wrapper=[])
+        up = user.shell(f"lakebase up --dir {place}/new -f {place}/small.yaml --timeout 120", variables, wrapper=[])
     finally:
         user.shell(f"lakebase down --delete-data --dir {place}/new", variables, wrapper=[])
         shutil.rmtree(place)

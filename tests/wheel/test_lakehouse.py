@@ -1,5 +1,6 @@
 """The first steps of the lakehouse's guide, from the wheel."""
 
+import sys
 from pathlib import Path
 
 from lakebase_testing.documents import commands
@@ -8,10 +9,10 @@ from lakebase_testing.lake import reader
 
 
 def test_three_commands_lead_to_a_query_in_duckdb(wheel: Path) -> None:
-    """The query is the one that the last command prints."""
+    """The query is the one that the last command prints. pyiceberg has no wheel for the latest Python."""
     script = "".join(commands("docs/guides/lakehouse.md", "On this machine"))
     assert len(script.strip().splitlines()) == 3
-    with installed(f"{wheel}[lakehouse]") as user:
+    with installed(f"{wheel}[lakehouse]", python=sys.executable) as user:
         query = user.output(script).splitlines()[-1]
 
         assert reader().execute(query).fetchall() == [(1, "Lisbon")]

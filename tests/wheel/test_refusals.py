@@ -47,17 +47,13 @@ def refusal(
     return line
 
 
-@pytest.mark.parametrize(
-    ("version", "needed"),
-    [("15.8", "PostgreSQL 17 or 18"), ("19rc1", "PostgreSQL 17 or 18"), ("18.1", "18.6"), ("17.5", "17.11")],
-)
-def test_up_refuses_another_postgres(user: Installation, place: Path, version: str, needed: str) -> None:
+def test_up_refuses_another_postgres(user: Installation, place: Path) -> None:
     """The line names the version that was found, the one that is needed, and the variable that led to it."""
-    program(place / "postgres", f"echo 'postgres (PostgreSQL) {version}'")
+    program(place / "postgres", "echo 'postgres (PostgreSQL) 15.8'")
 
     line = refusal(user, "lakebase up", {"LAKEBASE_TEST_PG": str(place)})
 
-    assert f"{version}, but {needed}" in line
+    assert "15.8, but PostgreSQL 17 or 18" in line
     assert "correct or unset LAKEBASE_TEST_PG" in line
 
 
@@ -88,11 +84,11 @@ def test_a_python_that_cannot_be_run_is_named(user: Installation, place: Path, w
     """Regression: the error blamed the wheel, `--help` showed the engine's commands, and `status` asked for a safekeeper."""
     shutil.copy(user.venv / "bin" / "lakebase", place)
     (place / "closed").mkdir(mode=0o000)
-    (place / "python").symlink_to(place / "closed" / "python3.11")
+    (place / "python").symlink_to(place / "closed" / "python3")
     (place / "lakebase-operator").write_text(f"#!{place}/python\n")
     (place / "lakebase-operator").chmod(0o755)
     try:
-        assert f"needs the Python {place}/closed/python3.11, which" in refusal(user, f"{place}/lakebase {words}")
+        assert f"needs the Python {place}/closed/python3, which" in refusal(user, f"{place}/lakebase {words}")
     finally:
         (place / "closed").rmdir()
 
@@ -159,12 +155,10 @@ def test_an_installation_under_a_strict_umask_is_refused_as_a_whole(user: Instal
 def test_build_from_source_says_what_is_missing(place: Path, wrapper: list[str], expected: str) -> None:
     """What `pip install git+URL` shows on a machine without a toolchain, with another processor, or with a wrong variable."""
     bare = ["env", "PATH=/nowhere", f"HOME={place}"]
-    # uv installs the back end with the user's configuration; only the back end runs on the bare machine.
-    backend = ["uv", "run", "--quiet", "--no-project", "--isolated", "--python", sys.executable, "--with", "hatchling"]
     build = f"import hatchling.build; hatchling.build.build_wheel({str(place / 'out')!r})"
-    script = ["sh", "-c", 'python=$(command -v python); exec "$@" "$python" -c "$0"', build, *wrapper, *bare]
+    command = [*wrapper, *bare, sys.executable, "-c", build]
 
-    result = subprocess.run([*backend, *script], cwd=TOP, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, cwd=TOP, capture_output=True, text=True, check=False)
 
     assert result.returncode == 1
     assert result.stderr.splitlines()[-1].startswith(expected), result.stderr

@@ -42,6 +42,19 @@ def test_a_postgres_of_another_version_is_passed_over(tmp_path: Path, monkeypatc
         find_engine()
 
 
+@pytest.mark.parametrize(("version", "needed"), [("19rc1", "PostgreSQL 17 or 18"), ("18.1", "18.6"), ("17.5", "17.11")])
+def test_a_named_postgres_of_another_version_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, needed: str
+) -> None:
+    """The text names the version that was found, the one that is needed, and the variable that led to it."""
+    (tmp_path / "postgres").write_text(f"#!/bin/sh\necho 'postgres (PostgreSQL) {version}'\n")
+    (tmp_path / "postgres").chmod(0o755)
+    monkeypatch.setenv("LAKEBASE_TEST_PG", str(tmp_path))
+
+    with pytest.raises(NotReady, match=f"{version}, but {needed}.*correct or unset LAKEBASE_TEST_PG"):
+        find_engine()
+
+
 def test_default_is_made_for_development(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Django's `manage.py test` creates a database. LAKEBASE_TEST_PG would name the major."""
     monkeypatch.delenv("LAKEBASE_TEST_PG")
