@@ -146,8 +146,9 @@ def test_the_page_accepts_no_writing_requests(server: Server) -> None:
     """The page is read-only."""
     for method in ("POST", "PUT", "DELETE"):
         request = urllib.request.Request(f"http://127.0.0.1:{server.port}/ui/state", data=b"{}", method=method)
-        with pytest.raises(urllib.error.HTTPError, match="501"):
+        with pytest.raises(urllib.error.HTTPError, match="501") as refused:
             urllib.request.urlopen(request, timeout=10)
+        refused.value.close()
 
 
 def test_connections_that_say_nothing_do_not_shut_others_out(server: Server) -> None:
