@@ -20,6 +20,7 @@ from lakebase_testing.steady_loop import run_steadily
 NAMESPACES = 20
 
 
+@pytest.mark.long
 def test_watches_of_many_namespaces_do_not_starve_requests() -> None:
     """There is one watch per kind and namespace.
 

@@ -17,6 +17,9 @@ from lakebase_testing.metrics import quantile
 from lakebase_testing.postgres import StockServer
 from lakebase_testing.process import Process
 
+# Also because the benchmarks need the lakehouse and DuckDB, which `make test` does not install.
+pytestmark = pytest.mark.long
+
 
 def fails() -> list[Row]:
     """A benchmark part whose server does not start."""

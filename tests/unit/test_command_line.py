@@ -72,6 +72,7 @@ def lakebase(root: Path) -> list[str]:
     return ["--dir", str(root)]
 
 
+@pytest.mark.long
 def test_file_errors_are_reported_in_one_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

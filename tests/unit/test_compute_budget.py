@@ -144,6 +144,7 @@ def owners(store: ApiInMemory, pod: str) -> dict[str, bool]:
 IN_SET = {"LakebaseCluster": False, "ComputeSet": True}
 
 
+@pytest.mark.long
 def test_computes_have_a_set_of_their_number_only_under_a_users_budget(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -221,6 +222,7 @@ def test_computes_have_a_budget_only_while_one_can_take_over(tmp_path: Path, mon
 
 
 @pytest.mark.parametrize("is_paused", [True, False])
+@pytest.mark.long
 def test_the_last_compute_holds_up_a_drain_only_for_a_while(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_paused: bool
 ) -> None:

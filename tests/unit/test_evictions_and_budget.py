@@ -94,6 +94,7 @@ def test_status_and_event_quote_the_kubelet(store: ApiInMemory, status: Object, 
 
 
 @pytest.mark.parametrize("phase", ["Succeeded", "Running"])
+@pytest.mark.long
 def test_eviction_that_only_the_kubelets_event_names_is_quoted(store: ApiInMemory, phase: str) -> None:
     """Regression: an agent that stops in good order leaves a pod that has `Succeeded`, without a reason or before it has one."""
     status = {**ended({**STOPPED}, is_evicted=False), "phase": phase}

@@ -87,6 +87,7 @@ def test_readme_lists_every_example() -> None:
     assert sorted(re.findall(r"^\| \[(.+?)\]", (EXAMPLES / "README.md").read_text(), re.MULTILINE)) == FILES
 
 
+@pytest.mark.long
 def test_each_example_is_used_by_a_test() -> None:
     """A valid manifest may still fail to do what its comment promises."""
     use = re.compile(r'(?:example_manifest\(|example_field\(|\bread\(|"examples" / )"([^"]+)"')

@@ -72,6 +72,7 @@ class Storage:
 
 
 @pytest.mark.parametrize("field", ["pageServers", "safekeepers"])
+@pytest.mark.long
 def test_former_pod_comes_back_and_stays_until_a_restart_is_asked_for(store: ApiInMemory, field: str) -> None:
     """Regression: the member stayed away until the change was taken back."""
 

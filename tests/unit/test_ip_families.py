@@ -101,6 +101,7 @@ def test_sleeping_branch_is_refused_with_its_lakebases_rule_about_one_of_two_fam
         AcceptedBranch(lambda _: None, lambda: host).read(branch)
 
 
+@pytest.mark.long
 def test_each_family_has_a_slice_with_the_pods_that_have_such_an_address(store: ApiInMemory) -> None:
     """`demo-0` is from before the cluster became dual-stack. An operator may end between the writes of two slices."""
     status = {"podIP": "127.0.0.2", "podIPs": [{"ip": "127.0.0.2"}, {"ip": "::1"}]}

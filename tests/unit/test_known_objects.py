@@ -77,6 +77,7 @@ def test_a_budget_is_fetched_whole_and_cached_with_its_selector() -> None:
     assert ["PartialObjectMetadata" in each for each in accepted] == [False, False]
 
 
+@pytest.mark.long
 def test_budgets_of_others_are_kept_only_if_they_may_select_a_compute() -> None:
     """Regression: all budgets of the cluster came in one answer, and were kept. An overlay may give a compute any label."""
     store, count = ApiInMemory(), 1000

@@ -77,6 +77,7 @@ def is_current(member: ObservedMember) -> bool:
 
 
 @pytest.mark.parametrize("reason", ["Deferred", "Infeasible"])
+@pytest.mark.long
 def test_pod_is_current_whatever_its_node_answers(store: ApiInMemory, reason: str) -> None:
     """That includes the way back to the size that it started with."""
     start(store, ranges())
@@ -99,6 +100,7 @@ def test_pod_is_current_whatever_its_node_answers(store: ApiInMemory, reason: st
 @pytest.mark.parametrize(
     ("stored", "requested"), [(LARGE, LARGE), (Size(9000, 1 << 40), MOST._replace(cpu=3999)), (Size(1, 0), LEAST)]
 )
+@pytest.mark.long
 def test_new_pod_requests_the_stored_size_within_its_range(store: ApiInMemory, stored: Size, requested: Size) -> None:
     """It is as declared, and can be resized like one that has grown. Only a pod above `min` can give way."""
     start(store, ranges(), stored)
@@ -144,6 +146,7 @@ def test_refusal_is_reported_and_restarts_nothing(store: ApiInMemory, code: int,
         (LEAST, False, LEAST),
     ],
 )
+@pytest.mark.long
 def test_compute_gets_as_much_of_a_size_as_there_is_room_for(
     store: ApiInMemory, room: Size, by_quota: bool, granted: Size
 ) -> None:
@@ -173,6 +176,7 @@ def test_compute_gets_as_much_of_a_size_as_there_is_room_for(
 
 
 @pytest.mark.parametrize(("most", "kept"), [(8, "2"), (1, "1")])
+@pytest.mark.long
 def test_other_max_is_a_resize_that_keeps_what_was_granted(store: ApiInMemory, most: int, kept: str) -> None:
     """With the growth that its node has no room for, that resize would fail, and the compute be restarted at the peak."""
     start(store, ranges())
@@ -209,6 +213,7 @@ def test_running_compute_gets_autoscale_in_place_and_keeps_its_size(store: ApiIn
 
 
 @pytest.mark.parametrize("first", [ranges(), ranges(3), FIXED_AT_LEAST])
+@pytest.mark.long
 def test_grown_requests_are_given_back_in_place_when_autoscale_ends(store: ApiInMemory, first: Object) -> None:
     """Regression: with `resources` at the same `min` and `max`, the pod counted as current, and kept its requests for good."""
     start(store, first)

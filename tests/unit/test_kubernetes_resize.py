@@ -96,6 +96,7 @@ def test_image_of_an_overlay_counts_as_the_declared_one(store: ApiInMemory) -> N
     assert not seen(store, SMALL, overlay=overlay).has_other_image
 
 
+@pytest.mark.long
 def test_compute_is_current_once_its_node_has_applied_the_size(store: ApiInMemory) -> None:
     """Afterwards the size that the pod was created with is a change like any other."""
     assert [state(seen(store, each)) for each in (SMALL, LARGE)] == ["current", ResizeState.NOT_ASKED]
@@ -110,6 +111,7 @@ def test_compute_is_current_once_its_node_has_applied_the_size(store: ApiInMemor
 
 
 @pytest.mark.parametrize(("code", "word"), [(404, "1.33"), (403, "no"), (422, "no")])
+@pytest.mark.long
 def test_refusal_is_remembered_until_another_size_is_declared(store: ApiInMemory, code: int, word: str) -> None:
     """An old Kubernetes, a chart without the right, and a change of the QoS class all end in a restart."""
     store.refused, store.refusal = f"{POD}/resize", {"code": code, "message": "no"}
@@ -133,6 +135,7 @@ def test_refusal_is_remembered_until_another_size_is_declared(store: ApiInMemory
         ({"reason": "Infeasible"}, 10, ResizeState.REFUSED),
     ],
 )
+@pytest.mark.long
 def test_node_without_room_is_reported(store: ApiInMemory, said: Object, seconds: int, expected: ResizeState) -> None:
     """Only a deferred resize is worth waiting for. Regression: the answer to an earlier size restarted the compute."""
     seen(store, LARGE, resizes=True)
@@ -171,6 +174,7 @@ def test_much_lower_memory_request_needs_a_restart(store: ApiInMemory, memory: s
 
 
 @pytest.mark.parametrize("overlay", [{"spec": {"priorityClassName": "high"}}, {"spec": {"containers": [7]}}])
+@pytest.mark.long
 def test_any_further_change_needs_a_new_pod(store: ApiInMemory, overlay: Object) -> None:
     """This holds before and after a resize, and a malformed overlay does not stop the observation."""
     assert state(seen(store, LARGE, overlay=overlay)) == "outdated"

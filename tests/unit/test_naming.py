@@ -61,6 +61,7 @@ def test_ordinals_count_from_zero() -> None:
 
 
 @given(CLUSTERS, st.integers(0, 10_000))
+@pytest.mark.long
 def test_every_member_name_is_a_dns_label(cluster: str, ordinal: int) -> None:
     """Names become host names in certificates and Kubernetes objects."""
     for name in (kind(cluster, ordinal) for kind in (naming.safekeeper, naming.page_server, naming.compute)):

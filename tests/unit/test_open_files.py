@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 # The limit is per process, so the test starts a process of its own, with a low soft limit as under containerd 2.
 BEGINS = """
 import resource
@@ -19,6 +21,7 @@ except NoApiServer:
 """
 
 
+@pytest.mark.long
 def test_the_operator_may_open_as_many_files_as_the_system_allows() -> None:
     """The usual limit of 1,024 covers about 150 lakebases. The primaries of all further lakebases would look dead."""
     environment = {name: value for name, value in os.environ.items() if name != "KUBERNETES_SERVICE_HOST"}

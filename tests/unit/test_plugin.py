@@ -131,6 +131,7 @@ def test_logs_of_all_members_are_one_text_in_order_of_time() -> None:
 
 
 @pytest.mark.parametrize("words", [["--namespace", "shop", "render"], ["render", "-n", "shop"]])
+@pytest.mark.long
 def test_a_manifest_is_rendered_without_a_cluster(
     words: list[str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -214,6 +214,7 @@ def test_branches_of_a_run_on_another_machine_go_when_its_seed_has_expired(clust
     assert [named.name for named, _ in calls.unnamed()] == ["tmp-1000000a", "tmp-1000000b", "tmp-30000000"]
 
 
+@pytest.mark.long
 def test_the_helper_of_the_fixtures_keeps_the_cluster_of_the_runs_start(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -316,6 +317,7 @@ def test_backup_is_refused_for_a_branch_and_without_a_place_for_it(cluster: Clus
     assert naming.ANNOTATION_REQUEST not in annotations(cluster.objects[DEMO])
 
 
+@pytest.mark.long
 def test_a_session_fixture_may_choose_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
     """Regression: the helper ignored the fixture's KUBECONFIG, and would have made branches in the shell's cluster."""
     cluster.add_branch("pr-1", READY)

@@ -47,6 +47,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.long
 def test_the_environment_does_not_lead_away_from_the_branch(case: str, tmp_path: Path) -> None:
     """Regression: PGHOSTADDR replaced the branch's host. On Kubernetes, a branch has the same port as its parent."""
     services = tmp_path / "services"

@@ -241,6 +241,7 @@ def test_a_status_that_is_refused_is_not_written_again_at_once() -> None:
     assert platform.asked == ["round"]
 
 
+@pytest.mark.long
 def test_concurrent_rounds_are_bounded_and_every_lakebase_gets_one(well: Observed) -> None:
     """If all lakebases were observed at once, every member's answer would be processed too late.
 

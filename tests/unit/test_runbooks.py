@@ -116,6 +116,7 @@ def said_by_the_operator() -> set[str]:
     return {reason for word in found for reason in COMPOSED.get(word, (word,))}
 
 
+@pytest.mark.long
 def test_every_reason_of_a_condition_or_event_is_explained() -> None:
     """The engineer on call searches the manual for the reason. Failover causes and signals count as reasons too."""
     text = (DOCS / "reference/conditions.md").read_text()
@@ -188,6 +189,7 @@ def test_every_warning_and_error_of_the_operator_is_explained() -> None:
     assert sorted(lines - explained - NO_ROW_IN_OPERATOR) == []
 
 
+@pytest.mark.long
 def test_warnings_without_a_row_are_still_logged() -> None:
     """A warning whose text changes must be judged again, and its old exemption must go."""
     engine = {line for path in CRATES.iterdir() for line in logged_by(path.name)}

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 _TESTS = Path(__file__).resolve().parents[1]
 _FILE = """
 import pytest
@@ -23,6 +25,7 @@ def test_it(lakebase, outcome):
 """
 
 
+@pytest.mark.long
 def test_only_a_failed_test_shows_and_keeps_the_logs(tmp_path: Path) -> None:
     """pytest runs two tests of its own, with the settings of all tests."""
     (tmp_path / "test_it.py").write_text(_FILE)

@@ -121,6 +121,7 @@ def test_pod_lost_under_an_invalid_overlay_is_recreated_as_it_was(store: ApiInMe
 
 
 @pytest.mark.parametrize("is_edit_seen", [True, False], ids=["restart after the edit", "edit during the restart"])
+@pytest.mark.long
 def test_the_next_operator_recreates_a_lost_pod_as_it_was(store: ApiInMemory, is_edit_seen: bool) -> None:
     """Regression: only the operator's memory had the accepted pod, so a change of the leader and a drain ended a member."""
     overlay = {"safekeepers": {"spec": {"nodeSelector": {"ssd": True}}}}

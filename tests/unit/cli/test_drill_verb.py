@@ -9,6 +9,7 @@ from lakebase_testing.verb_plays import play_drill, play_member
 from lakebase_testing.verb_scene import SHARD, Scene
 
 
+@pytest.mark.long
 def test_drill_fails_on_a_bucket_that_ignores_conditions(scene: Scene) -> None:
     """It reports all the same, names what it could not measure, and deletes its branch."""
     play_drill(scene, honours_conditions=False)

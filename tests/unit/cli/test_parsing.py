@@ -126,6 +126,7 @@ def test_the_shell_completes_words(
 
 
 @pytest.mark.parametrize("word", ["dsn", "--help"])
+@pytest.mark.long
 def test_quick_commands_load_no_large_library(word: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     """Each of these takes longer to load than the command takes to run."""
     directory = Directory(tmp_path_factory.mktemp("q"))

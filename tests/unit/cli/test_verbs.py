@@ -69,6 +69,7 @@ def test_a_refused_switchover_fails_although_it_woke_the_lakebase(scene: Scene) 
     assert "the request was refused: switchover: no replicas" in scene.type("switchover", expected=1)
 
 
+@pytest.mark.long
 def test_only_a_failover_replaces_a_pending_request(scene: Scene) -> None:
     """Regression: a backup erased a switchover that waited for its replica."""
     scene.request(WAITING)
@@ -90,6 +91,7 @@ def test_a_replaced_switchover_says_so(scene: Scene) -> None:
     assert "another command replaced this request" in scene.type("switchover", expected=1)
 
 
+@pytest.mark.long
 def test_a_switchover_that_has_begun_is_not_replaced_by_the_next_request(scene: Scene) -> None:
     """An older operator names a request only in `lastRequest`. The advice to try again would cause a second switchover."""
     world = ready()
@@ -131,6 +133,7 @@ def test_logs_follow_no_link_and_print_no_control_character(scene: Scene) -> Non
     assert scene.type("logs") == "demo-0  a?[2J\n"
 
 
+@pytest.mark.long
 def test_cancel_withdraws_only_what_has_not_begun(scene: Scene) -> None:
     """A switchover to a replica that never answers would otherwise keep restores and backups out."""
     scene.request(WAITING)
@@ -158,6 +161,7 @@ def test_restart_returns_once_it_is_set_for_the_window(scene: Scene) -> None:
     assert (scene.request().kind, scene.request().to, scene.seconds) == (RequestKind.RESTART, "", 1)
 
 
+@pytest.mark.long
 def test_cancel_withdraws_a_restart_that_waits_for_the_window(scene: Scene) -> None:
     """The operator has taken up that request long ago, so this needs another. A second `cancel` must not withdraw the first."""
     waits: Object = {"maintenance": {"requested": "earlier"}}
@@ -231,6 +235,7 @@ def test_backup_waits_for_its_turn_and_reports_the_run(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("timeout", ["1", "600"])
+@pytest.mark.long
 def test_an_unanswered_backup_is_withdrawn(scene: Scene, timeout: str) -> None:
     """Regression: the request stayed, and kept switchovers and restores out."""
     assert "so it was cancelled" in scene.type("backup", f"--timeout {timeout}", 1)
@@ -367,6 +372,7 @@ def test_a_standby_says_what_it_is(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("is_ended", [False, True])
+@pytest.mark.long
 def test_promote_says_that_it_waits_for_the_limit(scene: Scene, is_ended: bool) -> None:
     """After a handover it does not wait."""
     reach: Object = {"maxLossMs": 10_000, "isEnded": is_ended}

@@ -50,6 +50,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Directory:
     [(-200, 165), (-400, -35), (30, 395)],
     ids=["half of its time is over", "ended", "made while the clock was ahead"],
 )
+@pytest.mark.long
 def test_a_certificate_that_is_due_is_put_in_place_again(
     directory: Directory, whose: str, begins_days: int, ends_days: int
 ) -> None:

@@ -68,6 +68,7 @@ def root() -> Generator[Path]:
 
 
 @pytest.mark.parametrize("is_ordinary", [False, True], ids=["this user", "an ordinary user"])
+@pytest.mark.long
 def test_a_confined_process_reaches_only_its_own_files(root: Path, is_ordinary: bool) -> None:
     """Without the confinement every command succeeds, so each refusal is its work."""
 

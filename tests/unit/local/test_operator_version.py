@@ -82,6 +82,7 @@ def test_older_operator_counts_without_its_supervisor_until_it_ends(released: Di
     assert declare(released, demo(fenced=True)) == 2
 
 
+@pytest.mark.long
 def test_revision_follows_the_models_and_not_their_place(tmp_path: Path) -> None:
     """A project's virtual environment and pipx may both have the same version."""
     copy = shutil.copytree(Path(lakebase_operator.__file__).parent, tmp_path / "lakebase_operator")

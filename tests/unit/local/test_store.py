@@ -60,6 +60,7 @@ while done < 25:
 """
 
 
+@pytest.mark.long
 def test_no_write_of_processes_at_once_is_lost(tmp_path: Path) -> None:
     """Each process adds 1 to the number that it has read, 25 times: a lost write would make the sum smaller."""
     path = tmp_path / "status.json"

@@ -134,6 +134,7 @@ def test_a_large_log_is_set_aside_at_a_start(site: Site) -> None:
     assert (site.root / "m.log.1").stat().st_size == 65 << 20
 
 
+@pytest.mark.long
 def test_the_large_log_of_a_running_member_is_emptied(site: Site) -> None:
     """Regression: only a start bounded a log, and a safekeeper may run for years. A new supervisor looks at once."""
     log, first = site.root / "m.log", site.start()
@@ -196,6 +197,7 @@ def fail_until_well(site: Site) -> str:
     return script
 
 
+@pytest.mark.long
 def test_a_member_that_runs_well_has_no_quick_ends_any_more(site: Site) -> None:
     """The status once reported for the whole life of such a member that it ends again and again."""
     site.start()
@@ -246,6 +248,7 @@ def test_what_a_killed_member_has_started_is_killed_with_it(site: Site) -> None:
     assert all(map(ended, descendants))
 
 
+@pytest.mark.long
 def test_a_member_that_nobody_wants_is_stopped_and_forgotten(site: Site) -> None:
     """The supervisor kills the member if it does not end in time."""
     site.start()
@@ -273,6 +276,7 @@ def test_a_held_member_is_not_started(site: Site) -> None:
     site.wait(Phase.RUNNING)
 
 
+@pytest.mark.long
 def test_everything_ends_with_the_supervisor_in_order(site: Site) -> None:
     """Computes end before the safekeepers that they write to."""
     supervisor = site.start()

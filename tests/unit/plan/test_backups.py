@@ -193,6 +193,7 @@ def test_backup_is_told_until_when_its_position_had_all_commits(primary_answers:
     assert told == [(run.lsn, MIDNIGHT_MS - 300) if primary_answers else None]
 
 
+@pytest.mark.long
 def test_failed_backups_are_repeated_after_growing_pauses_or_a_changed_manifest() -> None:
     """A daily schedule must not turn one failure into a day without a backup."""
     scene = Scene(schedule="0 0 * * *").run()
@@ -328,6 +329,7 @@ def test_lost_status_costs_one_backup() -> None:
 
 
 @pytest.mark.parametrize(("number", "lsn", "copied_bytes"), [(1, "FF/0", 1), (7, "FF/8", 1), (7, "FF/0", 2)])
+@pytest.mark.long
 def test_vanished_backups_are_named_for_a_week_and_a_verification_is_due(
     number: int, lsn: str, copied_bytes: int
 ) -> None:
@@ -343,6 +345,7 @@ def test_vanished_backups_are_named_for_a_week_and_a_verification_is_due(
 
 
 @pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.long
 def test_restore_or_undo_makes_a_backup_due(is_running: bool) -> None:
     """Regression: the newest backup had the rejected state for a day, and counted as recent. So may one that is running."""
     scene = verified(schedule="0 0 * * *").run(DAY_MS if is_running else 0)
@@ -424,6 +427,7 @@ class Waiting(Person):
 
 
 @pytest.mark.parametrize("end", ["FF/0", "denied", INTERRUPTED])
+@pytest.mark.long
 def test_command_waits_for_a_backup_that_began_after_it(end: str, capsys: pytest.CaptureFixture[str]) -> None:
     """The one that runs already lacks the commits since. A verification on request works with `prove: never`, too."""
     person = Waiting(Scene(prove="never").run(), end, "FF/0", "FF/0")
@@ -447,6 +451,7 @@ def test_command_waits_for_a_backup_that_began_after_it(end: str, capsys: pytest
         ({"backup": None}, [], "no backup destination"),
     ],
 )
+@pytest.mark.long
 def test_command_says_why_it_fails(spec: dict[str, object], ends: list[str], message: str) -> None:
     """Scripts go on to change the database if it succeeds."""
     scene = verified()
@@ -460,6 +465,7 @@ def test_command_says_why_it_fails(spec: dict[str, object], ends: list[str], mes
     ("keep", "asked", "hours"),
     [({"daily": 7}, "", 72), ({"last": 1}, "", 0), ({}, "", 0), ({"last": 1}, "4w", 672), ({"daily": 7}, "90min", 2)],
 )
+@pytest.mark.long
 def test_requested_backup_is_kept_and_no_other(keep: dict[str, int], asked: str, hours: int) -> None:
     """Regression: with `daily` alone, the next backup of the day removed the one from before a migration."""
     scene = verified(keep=keep).run(HOUR_MS)

@@ -126,6 +126,7 @@ def test_the_lakebase_learns_that_a_parent_has_refused_a_branch() -> None:
     assert "7/0 is not written yet" in entry.problem
 
 
+@pytest.mark.long
 def test_a_branch_outlives_a_parent_that_is_deleted_before_the_lakebase_saw_it_made() -> None:
     """Regression: the lakebase's last list had the branch as not made, and its data was removed while it served."""
     world = serving()
@@ -146,6 +147,7 @@ def test_a_branch_outlives_a_parent_that_is_deleted_before_the_lakebase_saw_it_m
     assert child.status.phase == "Ready"
 
 
+@pytest.mark.long
 def test_a_branch_takes_nothing_from_the_members_of_an_earlier_one() -> None:
     """Regression: pods of a deleted Branch that were still ending gave the new one their shard map."""
     world = serving()
@@ -161,6 +163,7 @@ def test_a_branch_takes_nothing_from_the_members_of_an_earlier_one() -> None:
     assert branch.status.stored_map_version == 0
 
 
+@pytest.mark.long
 def test_a_branch_that_is_two_replacements_behind_catches_up() -> None:
     """Regression: it tried to leave out the member that still answered, and waited for ever for a quorum without that one."""
     world = serving()
@@ -180,6 +183,7 @@ def test_a_branch_that_is_two_replacements_behind_catches_up() -> None:
 
 
 @pytest.mark.parametrize("is_forgotten", [False, True], ids=["declared", "gone from spec and status"])
+@pytest.mark.long
 def test_no_branch_has_the_data_from_before_its_parents_statements(is_forgotten: bool) -> None:
     """`onCreateSQL` makes data anonymous, and the parent's history has the moments before it."""
     world = serving()
@@ -202,6 +206,7 @@ def test_no_branch_has_the_data_from_before_its_parents_statements(is_forgotten:
     assert late.status.phase == "Ready"
 
 
+@pytest.mark.long
 def test_a_branch_from_a_backup_keeps_its_data_when_it_loses_its_status() -> None:
     """Regression: its UUID was only in that status, so the data counted as that of a deleted Branch."""
     world = serving()
@@ -221,6 +226,7 @@ def test_a_branch_from_a_backup_keeps_its_data_when_it_loses_its_status() -> Non
     assert again.status.phase == "Ready"
 
 
+@pytest.mark.long
 def test_an_expired_branch_says_so_and_its_children_stay() -> None:
     """A child names its layers itself, and needs no parent."""
     world = serving()
@@ -261,6 +267,7 @@ def test_a_branch_whose_manifest_allows_jobs_starts_sealed(parameters: dict[str,
 
 
 @pytest.mark.parametrize("parent", ["", "a"])
+@pytest.mark.long
 def test_branches_that_are_declared_at_once_keep_to_the_limit(monkeypatch: pytest.MonkeyPatch, parent: str) -> None:
     """Regression: those that got their positions in one round did not count each other."""
     world = serving()
@@ -273,6 +280,7 @@ def test_branches_that_are_declared_at_once_keep_to_the_limit(monkeypatch: pytes
     assert "at most 3 branches" in declared[-1].status.summary
 
 
+@pytest.mark.long
 def test_children_of_different_parents_keep_to_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: each parent counted only the branches that it knew to have begun."""
     monkeypatch.setattr("lakebase_operator.plan.cluster.branch_lifecycle.BRANCHES_MAX", 4)
@@ -287,6 +295,7 @@ def test_children_of_different_parents_keep_to_the_limit(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize(("count", "is_damaged"), [(3, False), (5, False), (3, True), (5, True)])
+@pytest.mark.long
 def test_safekeeper_that_lost_only_the_log_of_a_branch_joins_it_again(count: int, is_damaged: bool) -> None:
     """Regression: a restore had given the safekeeper a new main log, so the lakebase did not replace it. The branch asked it for
     ever to create the lost or damaged log, which a member must refuse, and lived on with one copy less.
@@ -305,6 +314,7 @@ def test_safekeeper_that_lost_only_the_log_of_a_branch_joins_it_again(count: int
     assert not branch.status.holds("Degraded")
 
 
+@pytest.mark.long
 def test_a_new_log_does_not_wait_for_a_safekeeper_whose_disk_is_broken() -> None:
     """Regression: the safekeeper answered, so the branch waited for it for ever, and kept it from being removed."""
     world = serving()

@@ -94,6 +94,7 @@ def test_branch_inherits_the_ranges_unless_it_has_a_size_of_its_own() -> None:
 
 
 @pytest.mark.promise("All computes grow and shrink with the load, and none restarts")
+@pytest.mark.long
 def test_all_computes_follow_the_load_without_a_restart_or_a_rollout() -> None:
     """Each change is an event. A line in `notInForce` would hold up upgrades and moves, and make commands wait."""
     world = scaled(spares=1)
@@ -112,6 +113,7 @@ def test_all_computes_follow_the_load_without_a_restart_or_a_rollout() -> None:
 
 
 @pytest.mark.parametrize("used", [Size(), Size(100, 1 << 20), Size(9000, 40 << 30)])
+@pytest.mark.long
 def test_steady_load_writes_nothing(used: Size) -> None:
     """That holds beyond `max`, too, where the requests stay just below the limits to keep the QoS class."""
     world = scaled()
@@ -122,6 +124,7 @@ def test_steady_load_writes_nothing(used: Size) -> None:
     assert set(granted(world).values()) == {MOST._replace(cpu=3999) if used > MOST else LEAST}
 
 
+@pytest.mark.long
 def test_size_outlives_the_operator_the_status_and_the_primary() -> None:
     """After a lost status the pods tell it. A new pod that starts small grows at once."""
     world = scaled(autoscale={**AUTOSCALE, "shrinkAfter": "1h"})
@@ -138,6 +141,7 @@ def test_size_outlives_the_operator_the_status_and_the_primary() -> None:
 
 
 @pytest.mark.parametrize(("asleep_ms", "size"), [(0, LARGE), (3_600_000, None)])
+@pytest.mark.long
 def test_size_outlasts_a_sleep_for_the_calm_time(asleep_ms: int, size: Size | None) -> None:
     """The load from before a long sleep says nothing about the next client."""
     world = scaled(autoscale={**AUTOSCALE, "shrinkAfter": "1h"}, sleepAfter="5s")
@@ -155,6 +159,7 @@ def test_size_outlasts_a_sleep_for_the_calm_time(asleep_ms: int, size: Size | No
     ("waited_ms", "is_served", "requested"),
     [(None, True, [LARGE]), (44_000, True, []), (45_000, True, [None]), (1000, False, []), (2000, False, [None])],
 )
+@pytest.mark.long
 def test_new_pod_has_the_stored_size_until_it_has_waited_too_long(
     waited_ms: int | None, is_served: bool, requested: list[Size | None]
 ) -> None:
@@ -171,6 +176,7 @@ def test_new_pod_has_the_stored_size_until_it_has_waited_too_long(
     assert [it.manifest.requests for it in steps if isinstance(it, EnsureMember)] == requested
 
 
+@pytest.mark.long
 def test_paused_lakebase_and_one_machine_resize_nothing() -> None:
     """On one machine the size is still chosen."""
     local, paused = scaled(has_local_proxy=True), scaled()
@@ -185,6 +191,7 @@ def test_paused_lakebase_and_one_machine_resize_nothing() -> None:
 
 @pytest.mark.promise("A full node never restarts a compute")
 @pytest.mark.parametrize("full", [{"demo-0"}, {"demo-0", "demo-1"}])
+@pytest.mark.long
 def test_full_nodes_are_reported_and_restart_nothing(full: set[str]) -> None:
     """A restart, or a switchover to a replica that has room, would disconnect clients at the peak."""
     world = scaled()

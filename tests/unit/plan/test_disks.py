@@ -64,6 +64,7 @@ def test_a_disk_that_works_again_keeps_its_member() -> None:
     assert not world.acceptors[VICTIM].failed
 
 
+@pytest.mark.long
 def test_a_disk_that_fails_again_is_replaced_with_its_member() -> None:
     """The operator uses the same steps as for any lost disk."""
     world = ready()
@@ -119,6 +120,7 @@ def test_a_disk_that_has_served_for_long_is_trusted_again() -> None:
     assert not grant_of(plan(cluster(), on_trial(observed, TRIAL_MS)).status).is_on_trial
 
 
+@pytest.mark.long
 def test_a_new_member_whose_disk_fails_again_is_given_up_before_it_counts() -> None:
     """Found by the model check: the joint configuration once waited for this member for ever."""
     world = ready()

@@ -25,6 +25,7 @@ def marks(steps: list[Step]) -> set[Inheritance | None]:
     return {it.inherited.get("role clerk") for it in declared}
 
 
+@pytest.mark.long
 def test_a_promoted_entry_stays_inherited_through_retries_until_it_is_changed() -> None:
     """Regression: an entry with an outdated Secret was applied again at each retry, with all its attributes."""
     world = World(demo(standby={"from": "s3://west/demo"}, roles=[CLERK]))
@@ -42,6 +43,7 @@ def test_a_promoted_entry_stays_inherited_through_retries_until_it_is_changed() 
     assert marks(world.rounds(20)) == {None}
 
 
+@pytest.mark.long
 def test_entries_are_new_to_a_new_lakebase_and_inherited_after_the_loss_of_its_status() -> None:
     """Regression: without its records, the operator carried out all entries again."""
     world = World(demo(roles=[CLERK]))
@@ -70,6 +72,7 @@ def test_a_drop_is_not_repeated_because_its_entry_is_tidied(was_absent: bool) ->
     assert again.inherited == ({"database shop": Inheritance.DONE} if was_absent else {})
 
 
+@pytest.mark.long
 def test_entries_of_an_earlier_release_are_noted_in_the_database_once_and_not_applied() -> None:
     """Without that note, a promoted standby would drop a live database when its manifest catches up with an old entry."""
     world = World(demo(databases=[{"name": "reports", "ensure": "absent"}]))

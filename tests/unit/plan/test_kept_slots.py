@@ -67,6 +67,7 @@ def restored() -> Scene:
     return scene
 
 
+@pytest.mark.long
 def test_slots_come_back_unless_a_state_has_served_their_name_since() -> None:
     """That state may be gone, and so may its slot: the consumer still has its position."""
     scene = restored()
@@ -79,6 +80,7 @@ def test_slots_come_back_unless_a_state_has_served_their_name_since() -> None:
     assert (scene.undo(first.branch), scene.undo(second)) == (("b",), ("c",))
 
 
+@pytest.mark.long
 def test_no_slot_comes_back_after_an_upgrade() -> None:
     """Its consumers have gone on in the new state, whether or not the operator has seen that."""
     scene = Scene()
@@ -104,6 +106,7 @@ def test_no_slot_comes_back_after_a_lost_status(is_backup: bool) -> None:
     assert scene.undo(backup.kept[0].branch) == ()
 
 
+@pytest.mark.long
 def test_an_undo_fails_if_a_slot_that_it_keeps_is_created_meanwhile() -> None:
     """The next undo drops that slot."""
     scene = restored()

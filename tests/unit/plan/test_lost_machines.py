@@ -76,6 +76,7 @@ def test_a_primary_on_a_lost_machine_is_replaced_by_a_replica_and_then_by_anothe
     assert len(names_of(world)) == 3
 
 
+@pytest.mark.long
 def test_a_lost_primary_without_replicas_is_replaced_by_one_compute() -> None:
     """Once, three computes were created, since the first one had no process yet when the next plan was made: three times the
     memory, during an outage.
@@ -204,6 +205,7 @@ def test_a_primary_that_the_platform_cannot_reach_is_replaced() -> None:
         (["demo-0", "demo-1", "demo-2"], "demo-0"),
     ],
 )
+@pytest.mark.long
 def test_a_primary_on_a_cordoned_machine_moves_where_it_can_stay(cordoned: list[str], primary: str) -> None:
     """The node can then be drained without a failover."""
     world = ready()

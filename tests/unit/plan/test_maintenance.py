@@ -334,6 +334,7 @@ def test_a_compute_that_needs_another_pod_waits_and_still_gets_its_access_rules(
     assert restarted(list(planned(planned(closed.status).status).steps)) == {"demo-0"}
 
 
+@pytest.mark.long
 def test_under_max_loss_the_safekeepers_restart_before_the_shipper() -> None:
     """If a new image does not start, the rollout stops at the first safekeeper. Without a shipper, all commits would wait."""
     world = serving(backup=LIMITED)
@@ -371,6 +372,7 @@ def test_a_begun_rollout_finishes_after_the_window() -> None:
     assert set(world.members.images.values()) == {NEW}
 
 
+@pytest.mark.long
 def test_a_branch_waits_with_its_lakebase_except_for_its_own_parameters() -> None:
     """A new branch must not run a newer engine than the safekeepers that it uses."""
     world = waiting()
@@ -487,6 +489,7 @@ def test_a_failed_rollout_is_degraded_without_any_other_problem() -> None:
 
 @pytest.mark.parametrize("has_local_proxy", [False, True])
 @pytest.mark.parametrize("replicas", [0, 1])
+@pytest.mark.long
 def test_restart_restarts_each_member_once_and_leaves_no_trace(has_local_proxy: bool, replicas: int) -> None:
     """Not even a lost status repeats it."""
     world = serving(has_local_proxy=has_local_proxy, compute={"replicas": replicas})
@@ -500,6 +503,7 @@ def test_restart_restarts_each_member_once_and_leaves_no_trace(has_local_proxy: 
     assert not restarted(world.rounds(20))
 
 
+@pytest.mark.long
 def test_restart_waits_for_the_window_unless_it_is_for_now() -> None:
     """It then takes along what waited."""
     world = waiting()

@@ -9,6 +9,7 @@ from lakebase_operator.plan.operations.restore import requests
 
 
 @pytest.mark.parametrize("kept_max", [3, pytest.param(requests.KEPT_MAX, marks=pytest.mark.soak)])
+@pytest.mark.long
 def test_restores_stop_at_the_most_kept_states_until_those_expire(
     monkeypatch: pytest.MonkeyPatch, kept_max: int
 ) -> None:

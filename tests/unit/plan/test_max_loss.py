@@ -179,6 +179,7 @@ def test_stream_may_leave_a_bucket_that_stays_away() -> None:
 
 
 @pytest.mark.parametrize("is_old_engine", [False, True])
+@pytest.mark.long
 def test_restored_state_serves_only_once_it_obeys_the_promised_limit(is_old_engine: bool) -> None:
     """Its file may be late. An engine without the field has promised nothing, and is not waited for."""
     world = streaming(STREAM)

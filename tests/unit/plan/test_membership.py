@@ -327,6 +327,7 @@ def test_an_operator_that_begins_anew_keeps_a_safekeeper_that_was_made_for_a_sil
     assert "safekeepers: demo-sk-3 joins if the one that does not answer stays away" in decided.waiting
 
 
+@pytest.mark.long
 def test_the_count_grows_and_shrinks_one_member_at_a_time() -> None:
     """The change from 3 to 5 goes through 4 members. On the way back, the highest number leaves first."""
     world = ready()

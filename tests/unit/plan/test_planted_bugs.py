@@ -77,6 +77,7 @@ def acts_with_the_grant(cluster: Declared, observed: Observed) -> Plan:
 
 
 @pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.long
 def test_grant_after_act_is_found() -> None:
     """Two operators may grant the same term, or one may die before its status is written: then the steps had no grant."""
     assert "granted" in found(acts_with_the_grant)

@@ -200,6 +200,7 @@ def test_pgaudit_stays_loaded_while_it_is_declared_absent() -> None:
 
 @pytest.mark.parametrize("maintenance", [{}, {"maintenance": WINDOW}], ids=["at once", "with a window"])
 @pytest.mark.parametrize("listed", [{}, {LIBRARIES: "timescaledb"}], ids=["unlisted", "listed"])
+@pytest.mark.long
 def test_extensions_of_an_earlier_release_keep_their_settings(
     monkeypatch: pytest.MonkeyPatch, maintenance: dict[str, object], listed: dict[str, str]
 ) -> None:

@@ -61,6 +61,7 @@ def test_status_of_an_earlier_release_gets_the_selector_in_one_write() -> None:
 
 
 @pytest.mark.parametrize("has_local_proxy", [True, False])
+@pytest.mark.long
 def test_replica_goes_when_its_sessions_have_ended(has_local_proxy: bool) -> None:
     """Until then the proxies keep its connections, and it is not counted."""
     world = draining(has_local_proxy=has_local_proxy)
@@ -76,6 +77,7 @@ def test_replica_goes_when_its_sessions_have_ended(has_local_proxy: bool) -> Non
     assert world.now < began + DRAIN_MS_MAX // 2
 
 
+@pytest.mark.long
 def test_replicas_drain_side_by_side_and_no_longer_than_the_limit() -> None:
     """An application's own pool never closes its connections."""
     world = draining(replicas=0)
@@ -110,6 +112,7 @@ def test_replica_that_is_promoted_stops_draining() -> None:
     assert [grant.drains_since_ms for grant in world.status.computes] == [None, None]
 
 
+@pytest.mark.long
 def test_rollout_does_not_restart_a_replica_that_drains() -> None:
     """Regression: a setting that changed together with `replicas` cut off its sessions."""
     world = draining()
@@ -136,6 +139,7 @@ def test_local_proxy_keeps_draining_sessions_through_a_switchover() -> None:
 
 
 @pytest.mark.parametrize("has_local_proxy", [True, False])
+@pytest.mark.long
 def test_replica_restarts_when_its_sessions_have_ended(has_local_proxy: bool) -> None:
     """Regression: each rollout failed the open transactions of the pooler's readers."""
     world = restarting(has_local_proxy=has_local_proxy)
@@ -151,6 +155,7 @@ def test_replica_restarts_when_its_sessions_have_ended(has_local_proxy: bool) ->
     assert (set(world.agents), world.status.draining) == ({"demo-0", "demo-1", "demo-2"}, ())
 
 
+@pytest.mark.long
 def test_restart_waits_for_sessions_no_longer_than_the_limit() -> None:
     """The other replica serves meanwhile."""
     world = restarting()
@@ -176,6 +181,7 @@ def test_restart_waits_for_no_session_without_a_pooler_for_reads() -> None:
     world.until("it has restarted", has_restarted)
 
 
+@pytest.mark.long
 def test_replica_serves_again_while_its_restart_is_held_up() -> None:
     """A rollout waits for an unhealthy member, perhaps for hours."""
     world = restarting()

@@ -218,6 +218,7 @@ def test_a_restore_before_the_records_are_read_forgets_no_time(kind: RequestKind
 
 
 @pytest.mark.parametrize("was_restored", [True, False])
+@pytest.mark.long
 def test_a_branch_at_a_time_does_not_wait_for_the_primary_of_a_fenced_lakebase(was_restored: bool) -> None:
     """Regression: with an outdated status it waited for ever."""
     world = serving()
@@ -233,6 +234,7 @@ def test_a_branch_at_a_time_does_not_wait_for_the_primary_of_a_fenced_lakebase(w
     assert ("name an LSN" in branch.status.summary) == was_restored
 
 
+@pytest.mark.long
 def test_a_time_before_the_oldest_record_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: the times that a restore had left were accepted again once its record was dropped."""
     world = serving()
@@ -266,6 +268,7 @@ def test_the_standstill_lasts_until_connections_come_through() -> None:
 
 
 @pytest.mark.parametrize(("subscriptions", "age_ms", "is_sealed"), [(0, 0, False), (1, 0, True), (0, 9000, True)])
+@pytest.mark.long
 def test_an_undo_is_sealed_only_if_subscriptions_may_run(subscriptions: int, age_ms: int, is_sealed: bool) -> None:
     """Regression: every undo restarted its new primary, to end a seal that had held nothing back."""
     world = serving()
@@ -285,6 +288,7 @@ def without_activity(cluster: Declared, observed: Observed) -> Plan:
     return plan(cluster, replace(observed, activities={}))
 
 
+@pytest.mark.long
 def test_the_end_of_a_seal_is_no_failure_of_the_primary() -> None:
     """Regression: the new pod had no grant, which was recorded as `PrimaryUnreachable`."""
     world = serving(without_activity)
@@ -338,6 +342,7 @@ def test_a_backup_from_the_middle_of_an_undone_restore_changes_nothing(phase: Re
     assert len(world.host.status.kept) == 1
 
 
+@pytest.mark.long
 def test_a_backup_does_not_shorten_the_time_of_a_kept_state() -> None:
     """Regression: a state that had served again was removed at the time of its first stay."""
     world = serving()
@@ -352,6 +357,7 @@ def test_a_backup_does_not_shorten_the_time_of_a_kept_state() -> None:
     assert not world.storage.list.removed
 
 
+@pytest.mark.long
 def test_a_lost_status_takes_no_commit_position_from_another_state() -> None:
     """Regression: the position was beyond the end of the log, so the next failover would have stopped."""
     world = serving()
@@ -381,6 +387,7 @@ def test_an_old_report_under_a_reused_name_gives_no_commit_position() -> None:
 
 
 @pytest.mark.parametrize("role", [Role.COMPUTE, Role.PAGE_SERVER])
+@pytest.mark.long
 def test_a_removed_member_of_the_left_state_gives_no_commit_position(role: Role) -> None:
     """Regression: a pod outlived the ConfigMap with its labels. Its position came into the status, and no replica reached it."""
     world = serving()
@@ -408,6 +415,7 @@ def test_a_removed_member_of_the_left_state_gives_no_commit_position(role: Role)
     assert "ending" in draft.observed.members, "its removal goes on"
 
 
+@pytest.mark.long
 def test_clients_are_not_switched_to_a_primary_that_cannot_commit_yet() -> None:
     """Regression: after the restart that ends a seal, writes stood still for the rest of the old process's lease."""
     world = serving()
@@ -475,6 +483,7 @@ def test_a_restore_leaves_the_numbers_of_granted_heirs_alone(monkeypatch: pytest
     assert status.restore.first_shard == 3
 
 
+@pytest.mark.long
 def test_a_kept_state_survives_the_replacement_of_all_safekeepers() -> None:
     """Regression: once no present safekeeper had the kept log, those that had it were removed."""
     world = serving()
@@ -492,6 +501,7 @@ def test_a_kept_state_survives_the_replacement_of_all_safekeepers() -> None:
     assert list(world.safekeepers) == ["demo-sk-3", "demo-sk-4", "demo-sk-5"]
 
 
+@pytest.mark.long
 def test_an_undo_starts_the_kept_state_sealed() -> None:
     """Regression: its subscriptions ran at once, and took changes from slots that the present state was using."""
     world = serving(without_activity)
@@ -506,6 +516,7 @@ def test_an_undo_starts_the_kept_state_sealed() -> None:
 
 @pytest.mark.parametrize("at", ["", "0/3E9"], ids=["now", "a position"])
 @pytest.mark.parametrize("phase", list(RestorePhase))
+@pytest.mark.long
 def test_a_branch_that_waited_for_a_restore_is_refused(phase: RestorePhase, at: str) -> None:
     """Regression: it was made of the restored state, and lacked commits that were acknowledged before its declaration."""
     world = serving()
@@ -536,6 +547,7 @@ def test_a_branch_that_waited_for_a_restore_is_refused_after_a_lost_status(is_ba
     assert later.status.phase == "Ready"
 
 
+@pytest.mark.long
 def test_a_branch_at_a_time_is_made_after_a_restore() -> None:
     """A time before the restore's target means the same in both states."""
     world = serving()

@@ -39,6 +39,7 @@ def running(world: World) -> set[str]:
     }
 
 
+@pytest.mark.long
 def test_only_the_proxy_runs_and_no_condition_reports_a_fault() -> None:
     """Not even after `safekeepers.replaceAfter`."""
     world, branch = dormant()
@@ -53,6 +54,7 @@ def test_only_the_proxy_runs_and_no_condition_reports_a_fault() -> None:
     assert world.status.holds("FaultTolerant") == world.host.history[-20].holds("FaultTolerant")
 
 
+@pytest.mark.long
 def test_a_branchs_client_starts_the_safekeepers_and_nothing_else_of_the_lakebase() -> None:
     """They run until that branch sleeps again."""
     world, branch = dormant()
@@ -68,6 +70,7 @@ def test_a_branchs_client_starts_the_safekeepers_and_nothing_else_of_the_lakebas
 
 
 @pytest.mark.parametrize("rounds", range(5))
+@pytest.mark.long
 def test_a_client_is_served_in_every_phase(rounds: int) -> None:
     """It arrives before the grant, between the grant and the stop, and after."""
     world = serving(compute=DEEPLY_SLEEPY)
@@ -79,6 +82,7 @@ def test_a_client_is_served_in_every_phase(rounds: int) -> None:
     assert "SafekeeperLost" not in {event.reason for event in world.events}
 
 
+@pytest.mark.long
 def test_a_stop_that_arrives_after_the_wake_is_made_good() -> None:
     """All three safekeepers go under a writer."""
     world, _ = dormant()
@@ -91,6 +95,7 @@ def test_a_stop_that_arrives_after_the_wake_is_made_good() -> None:
     assert all(it.running for it in world.safekeepers.values())
 
 
+@pytest.mark.long
 def test_a_disk_that_is_lost_in_sleep_is_replaced_in_every_log() -> None:
     """The platform reports the loss, so no client has to come first."""
     world, branch = dormant()
@@ -138,6 +143,7 @@ def test_safekeepers_run_while_the_branches_are_unknown() -> None:
     assert (decided.status.is_without_safekeepers, acts(decided)) == (False, [])
 
 
+@pytest.mark.long
 def test_a_backup_is_complete_without_safekeepers() -> None:
     """Otherwise it would count as overdue after a day of sleep."""
     world, _ = dormant(backup=BACKUP)
@@ -153,6 +159,7 @@ def test_a_backup_is_complete_without_safekeepers() -> None:
     assert running(world) == {"demo-door-0"}
 
 
+@pytest.mark.long
 def test_a_branch_expires_in_sleep() -> None:
     """Its log and its ports go, too, and it keeps no safekeeper awake."""
     world, branch = dormant(expiresAfter="1h")
@@ -174,6 +181,7 @@ def on_nodes() -> World:
 
 
 @pytest.mark.parametrize("has_moved", [False, True])
+@pytest.mark.long
 def test_a_cordon_starts_safekeepers_whose_disks_may_be_local(has_moved: bool) -> None:
     """Without pods, no disruption budget keeps a rolling replacement of nodes from taking all three disks.
 

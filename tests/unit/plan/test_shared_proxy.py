@@ -1,5 +1,7 @@
 """On Kubernetes the clients of all branches wait at the proxy of their lakebase."""
 
+import pytest
+
 from control_plane.acts import SLEEPY
 from control_plane.loop import Loop
 from control_plane.scenes import made_once, serving
@@ -21,6 +23,7 @@ def asleep(*, is_proxy_old: bool = False) -> tuple[World, Loop]:
     return world, branch
 
 
+@pytest.mark.long
 def test_a_branchs_client_wakes_that_branch_alone() -> None:
     """Its port tells it from those of the lakebase."""
     world, branch = asleep()
@@ -45,6 +48,7 @@ def test_a_sleeping_branch_follows_a_new_proxy_without_waking() -> None:
     world.connect()
 
 
+@pytest.mark.long
 def test_a_branch_keeps_its_own_proxy_until_the_lakebases_is_of_this_release() -> None:
     """A proxy's pod outlives an update of the operator."""
     world, branch = asleep(is_proxy_old=True)

@@ -98,6 +98,7 @@ def figures(used: Sequence[float]) -> tuple[float, float, list[int], list[int]]:
 @pytest.mark.promise(
     "Over a recorded day, requests average at most half of a fixed size for the peak, without flapping"
 )
+@pytest.mark.long
 def test_recorded_day_takes_half_of_a_fixed_size() -> None:
     """`tests/bench/autoscale.py` measures what these requests do to latency."""
     mean, short, rises, falls = figures(recorded_day())

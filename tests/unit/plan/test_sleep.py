@@ -70,6 +70,7 @@ def test_a_lakebase_without_sleep_after_gets_no_proxy_and_no_polls() -> None:
 
 
 @BOTH_PLATFORMS
+@pytest.mark.long
 def test_sleep_and_wake_are_healthy_and_quiet(has_local_proxy: bool) -> None:
     """A preview database does this dozens of times a day, and must neither raise alerts nor displace records of failures."""
     world = asleep(has_local_proxy=has_local_proxy)
@@ -179,6 +180,7 @@ def test_a_branch_needs_no_wake_unless_the_safekeepers_forgot_the_last_commit() 
     assert plan(world.cluster, with_commit(observed, 1)).status.is_waking
 
 
+@pytest.mark.long
 def test_a_branch_of_a_sleeping_lakebase_starts_and_then_sleeps_too() -> None:
     """Regression: the inherited `sleepAfter` was parsed a second time, and no such branch started."""
     world = asleep(has_local_proxy=True)

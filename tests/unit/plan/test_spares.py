@@ -234,6 +234,7 @@ def test_spares_go_to_sleep_and_come_back_after_the_primary() -> None:
     assert world.status.members.spares == "1/1"
 
 
+@pytest.mark.long
 def test_a_restored_state_gets_spares_and_a_branch_only_its_own() -> None:
     """Like replicas, a lakebase's spares are not inherited."""
     world = with_spare()

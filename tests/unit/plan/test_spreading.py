@@ -96,6 +96,7 @@ def test_status_says_what_is_survived(
         ("b1 c1", {"mustSurvive": "Nothing"}, "a1 a1 a1"),
     ],
 )
+@pytest.mark.long
 def test_a_lakebase_born_on_one_node_spreads_once_that_gains_something(
     more: str, spec: dict[str, object], after: str
 ) -> None:
@@ -125,6 +126,7 @@ def test_a_demand_for_nodes_moves_nothing_between_zones() -> None:
     assert places(world) == "a1 a2 a3"
 
 
+@pytest.mark.long
 def test_a_lakebase_of_an_earlier_release_moves_only_on_demand() -> None:
     """A move restarts the page servers. The computes stay where they are, which the demand then reports."""
     world = born_on("a1")
@@ -153,6 +155,7 @@ def test_a_new_lakebase_waits_for_what_it_demands_until_the_demand_is_lowered() 
     assert (places(world), tolerance(world).reason) == ("a1 a2 a3", "SurvivesNode")
 
 
+@pytest.mark.long
 def test_a_move_that_finds_no_room_is_given_up_and_tried_ever_more_rarely() -> None:
     """Only the scheduler knows that a node is full. No log is copied meanwhile, and the lakebase stays `Well`."""
     world = pending_move()
@@ -174,6 +177,7 @@ def test_a_move_that_finds_no_room_is_given_up_and_tried_ever_more_rarely() -> N
     assert places(world) == "a1 b1 c1"
 
 
+@pytest.mark.long
 def test_other_nodes_are_tried_when_the_other_zones_are_full() -> None:
     """Otherwise the better goal would keep the lakebase on one node."""
     world = pending_move()
@@ -223,6 +227,7 @@ def test_a_lost_disk_is_replaced_without_waiting_for_a_move_or_a_zone() -> None:
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
+@pytest.mark.long
 def test_no_safekeeper_moves_while_another_is_silent(has_begun: bool) -> None:
     """The one that left might be needed for the majority."""
     world = pending_move() if has_begun else born_on("a1")
@@ -245,6 +250,7 @@ def test_a_silent_safekeeper_does_not_count() -> None:
     assert (world.status.survives, tolerance(world).reason) == ("Nothing", "SafekeeperAway")
 
 
+@pytest.mark.long
 def test_fewer_safekeepers_keep_their_zones() -> None:
     """The highest numbers used to leave, wherever the others were."""
     world = born_on("a1", safekeepers={"count": 5})
@@ -258,6 +264,7 @@ def test_fewer_safekeepers_keep_their_zones() -> None:
     assert (places(world), len(events(world, "MoveStarted"))) == ("a1 b1 c1", moves)
 
 
+@pytest.mark.long
 def test_a_sleeping_lakebase_wakes_to_spread_and_its_branch_follows() -> None:
     """A change of membership needs a writer."""
     world = born_on("a1", compute=SLEEPY)

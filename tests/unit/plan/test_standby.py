@@ -178,6 +178,7 @@ def test_outdated_secret_of_a_role_replaces_no_password_until_it_is_changed() ->
 
 
 @pytest.mark.parametrize("is_planned", [False, True])
+@pytest.mark.long
 def test_only_a_promotion_that_may_have_lost_commits_stops_subscriptions_and_restarts(is_planned: bool) -> None:
     """A subscription would skip what the source has confirmed. Stopping it first costs a restart, for which writes wait."""
     world = World(demo(standby=STANDBY, compute={"replicas": 0}))

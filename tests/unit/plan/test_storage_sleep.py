@@ -154,6 +154,7 @@ def test_a_backup_is_complete_without_page_servers() -> None:
     assert "StorageWaking" not in reasons(world)
 
 
+@pytest.mark.long
 def test_backups_that_are_more_frequent_than_the_period_do_not_prevent_the_sleep() -> None:
     """Regression: each one began the period anew."""
     world = serving(compute={**SLEEPY, "storageSleepAfter": "5min"}, backup={**BACKUP, "schedule": "continuous"})

@@ -81,6 +81,7 @@ def test_status_is_written_neither_for_the_lag_nor_for_each_error_nor_by_a_new_o
     assert world.status.phase == "Ready"
 
 
+@pytest.mark.long
 def test_shipper_is_repaired_and_follows_the_safekeepers_and_a_restore() -> None:
     """It reads its configuration only at its start."""
     world = streaming()
@@ -119,6 +120,7 @@ def test_shipper_gets_the_backup_that_it_asks_for_but_not_one_after_the_other() 
     assert len(world.jobs.backups) == made + 1
 
 
+@pytest.mark.long
 def test_shipper_ships_the_last_commit_before_it_stops_and_returns_at_the_wake() -> None:
     """Once the safekeepers have stopped, nothing can be shipped."""
     world = streaming(compute=SLEEPY)
@@ -152,6 +154,7 @@ def test_lakebase_does_not_fall_asleep_while_its_stream_fails() -> None:
 
 
 @pytest.mark.parametrize("has_local_proxy", [False, True])
+@pytest.mark.long
 def test_dead_bucket_holds_up_a_wake_only_while_the_stream_is_declared_and_is_named(has_local_proxy: bool) -> None:
     """A standby may have taken over meanwhile, but the user must have a way out. Regression: clients were told to check that the
     operator runs, and the status sent people to the logs.
@@ -190,6 +193,7 @@ def promoted_without_its_bucket(*, hangs: bool = False, **spec: object) -> World
 
 
 @pytest.mark.parametrize("hangs", [False, True])
+@pytest.mark.long
 def test_promoted_standby_waits_for_no_bucket_to_which_it_has_never_written(hangs: bool) -> None:
     """Regression: it fell asleep, and did not wake while the region that it had replaced was down."""
     world = promoted_without_its_bucket(hangs=hangs, compute=SLEEPY)
@@ -246,6 +250,7 @@ def test_seal_fences_whatever_the_manifest_says_later() -> None:
 
 @pytest.mark.parametrize("has_started", [False, True])
 @pytest.mark.parametrize("more", [{}, {"maxLoss": "10s"}])
+@pytest.mark.long
 def test_sealed_source_is_revived_only_if_its_standby_never_started(more: dict[str, str], has_started: bool) -> None:
     """Regression: a promotion that failed after its seal left no region that accepted writes."""
     world = streaming()
@@ -341,6 +346,7 @@ def test_end_of_a_sealed_log_is_not_committed_below_a_reported_commit() -> None:
 
 
 @pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.long
 def test_seal_is_found_again_before_a_lost_or_old_status_starts_a_primary(is_old: bool) -> None:
     """The status is the only record of the seal on this side."""
     world = streaming()
@@ -411,6 +417,7 @@ def rebooted(replicas: int) -> World:
 
 
 @pytest.mark.parametrize("replicas", [0, 1])
+@pytest.mark.long
 def test_region_that_returns_neither_writes_nor_makes_a_backup_before_a_slow_look(replicas: int) -> None:
     """Without replicas, the primary would restart in its own term."""
     world = rebooted(replicas)
@@ -426,6 +433,7 @@ def test_region_that_returns_neither_writes_nor_makes_a_backup_before_a_slow_loo
 
 
 @pytest.mark.parametrize("replicas", [0, 1])
+@pytest.mark.long
 def test_region_that_returns_goes_on_without_a_bucket_that_never_answers(replicas: int) -> None:
     """The wait has a limit, also for backups."""
     world = rebooted(replicas)
@@ -565,6 +573,7 @@ def handed_over() -> World:
 
 
 @pytest.mark.parametrize("loses_status", [False, True])
+@pytest.mark.long
 def test_handover_ends_all_writes_until_the_stream_has_its_cancellation(loses_status: bool) -> None:
     """The standby may be promoted at any moment, also while this side cannot reach the bucket."""
     world = handed_over()
