@@ -42,6 +42,10 @@ def allow_s3(variables: Mapping[str, str] = os.environ) -> None:
         f"create or replace secret (type s3, key_id '{key}', secret '{secret}', region 'us-east-1', "
         f"endpoint '{endpoint.removeprefix('http://')}', use_ssl false, url_style 'path')"
     )
+    # DuckDB does not sign the `If-Match` of its reads, and `amazon_rules.py` refuses every condition that is not signed.
+    reader().execute("set unsafe_disable_etag_checks = true")
+    # DuckDB would send `If-Match` without signing it, which the server's front refuses.
+    reader().execute("set unsafe_disable_etag_checks = true")
 
 
 def in_lake(location: str, where: str = "true") -> Contents:
