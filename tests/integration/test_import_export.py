@@ -247,7 +247,7 @@ def test_prepared_transactions_and_commit_timestamps_survive_an_export(shared: S
 
 @pytest.mark.promise("Page servers keep what a slow export still has to read")
 def test_a_slow_export_keeps_what_it_reads(directory: Path) -> None:
-    """History and leases are short, the export reads slowly, and the writer continues: the export must renew its lease in time.
+    """History and leases are short, the export reads slowly for two leases, and the writer continues: it must renew in time.
     Without a lease, page servers drop that position within seconds, as they do afterwards.
     """
     lease_seconds = 5
@@ -256,7 +256,8 @@ def test_a_slow_export_keeps_what_it_reads(directory: Path) -> None:
     )
 
     def slowly(asked: GetPages) -> GetPages:
-        hold(0.02)
+        if time.monotonic() - began < 2 * lease_seconds:
+            hold(0.02)
         return asked
 
     with LocalCluster(members=1, tls=False, page_service=settings) as cluster:

@@ -105,20 +105,21 @@ def test_the_rehearsal_refuses_what_would_fail_and_says_the_way_out(lakebase: Lo
     causes = [
         ("begin; create table p (); prepare transaction 'open'", "COMMIT PREPARED", "rollback prepared 'open'"),
         (
+            "select pg_create_logical_replication_slot('idle', 'test_decoding'); commit; create table later ()",
+            "the logical slot idle is behind, and no consumer is connected",
+            "select pg_drop_replication_slot('idle')",
+        ),
+        (
             "create function f() returns int language c as '$libdir/refint', 'check_primary_key'; "
             "update pg_proc set probin = '$libdir/absent' where proname = 'f'",
             "cannot load $libdir/absent, which the database app uses",
             "drop function f",
         ),
-        (
-            "select pg_create_logical_replication_slot('idle', 'test_decoding'); commit; create table later ()",
-            "the logical slot idle is behind, and no consumer is connected",
-            "select pg_drop_replication_slot('idle')",
-        ),
         ("alter system set extension_destdir = '/of/debian'", "refuses a setting", "alter system reset all"),
     ]
     term = lakebase.settled().term
-    for cause, words, remedy in causes:
+    # The rehearsal's branch finds the last two as it finds the first, and each takes it many seconds.
+    for cause, words, remedy in causes if IS_SOAK else causes[:2]:
         with as_superuser(lakebase) as superuser:
             superuser.execute(cause.encode())
             refused = lakebase.command("upgrade", "--to", "18", "--yes", check=False)

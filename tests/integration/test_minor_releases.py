@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_testing.environment import environment, is_root, postgres_owner, scratch
+from lakebase_testing.environment import IS_SOAK, environment, is_root, postgres_owner, scratch
 from lakebase_testing.local import LocalLakebase, time_of_first_write
 from lakebase_testing.postgres import compile_extension, number, value
 from lakebase_testing.waiting import wait_for
@@ -70,7 +70,9 @@ def said(status: ClusterStatus, reason: str) -> str:
     ("version", "planted", "expected"),
     [
         ("17.99", "", "PostgreSQL 17.99 has passed"),
-        ("17.99", "block", "with an unknown block reference 1 (fork VisibilityMap)"),
+        pytest.param(
+            "17.99", "block", "with an unknown block reference 1 (fork VisibilityMap)", marks=pytest.mark.soak
+        ),
         # The command believes no version number.
         ("17.12", "kind", "(XLOG), kind 0xc0, an unknown kind"),
         ("17.10", "", "Install 17.11 or later"),
@@ -162,8 +164,9 @@ def test_rollout_waits_for_a_release_that_passes(postgres: Installation) -> None
         # The compute of a branch is confined. It finds the mark of the pass, and can do without.
         assert not checks_again("marked")
         (mark,) = lakebase.directory.checked_postgres.iterdir()
-        mark.unlink()
-        assert checks_again("unmarked")
+        if IS_SOAK:
+            mark.unlink()
+            assert checks_again("unmarked")
 
 
 @pytest.mark.promise("No WAL record of an unknown shape is acknowledged, even from a release that was not checked")
