@@ -30,9 +30,9 @@ from lakebase_operator.platform.local.members import Phase
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_testing.certificates import reissue
-from lakebase_testing.clients import Inserters, create_table, stored_ids
+from lakebase_testing.clients import create_table
 from lakebase_testing.environment import environment
-from lakebase_testing.local import LocalLakebase, load, time_of_first_write
+from lakebase_testing.local import LocalLakebase, load
 from lakebase_testing.postgres import value
 from lakebase_testing.terminal import on_terminal
 from lakebase_testing.waiting import hold, wait_for
@@ -299,28 +299,6 @@ def test_superuser_logs_and_export_need_only_the_directory(shared: LocalLakebase
     assert (said.stdout, said.returncode) == ("postgres\n", 1)
     wait_for("the error in the log", lambda: "no_such_table" in shared.command("logs", "--since", "10min").stdout)
     assert (tmp_path / "out" / "global" / "pg_control").exists()
-
-
-@pytest.mark.promise("A killed primary without a replica starts again from storage, and no commit is lost")
-def test_a_killed_primary_is_started_again_from_storage_and_nothing_is_lost(lakebase: LocalLakebase) -> None:
-    """Every id whose COMMIT came back is there after the restart, and clients reach the new primary at the same address."""
-    dsn = lakebase.dsn()
-    with lakebase.connect() as connection:
-        connection.execute("truncate acknowledged")
-    with Inserters(lambda: dsn) as inserters:
-        wait_for("50 ids", lambda: inserters.count() >= 50)
-        postgres = lakebase.postgres(lakebase.status().primary)
-        lakebase.command("kill", "primary")
-        time_of_first_write(dsn, "create table if not exists after_the_kill ()")
-        gone = [process for process in postgres if not procfs.is_alive(process)]
-        wanted = inserters.count() + 50
-        wait_for("50 more ids", lambda: inserters.count() >= wanted)
-    with lakebase.connect() as connection:
-        missing = inserters.ids() - stored_ids(connection)
-
-    assert not missing
-    assert len(postgres) > 4
-    assert gone == postgres, "processes of the killed PostgreSQL outlived it"
 
 
 @pytest.mark.promise("After `down` and `up`, rows, ports and password are the same")

@@ -8,7 +8,9 @@ from contextlib import closing
 
 import pytest
 
-from lakebase_testing.local import LocalLakebase, time_of_first_write
+from lakebase_operator.platform.local import procfs
+from lakebase_testing.clients import create_table
+from lakebase_testing.local import LocalLakebase, load, time_of_first_write
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +29,7 @@ def lakebase() -> Iterator[LocalLakebase]:
             )
             with started.connect() as other:
                 # This commit also brings all earlier WAL to the safekeepers, so the interrupted load is in the log.
-                other.execute("CREATE TABLE committed ()")
+                create_table(other)
             started.kill("demo-0")
         time_of_first_write(started.dsn(), "CREATE TABLE IF NOT EXISTS first ()")
         yield started
@@ -45,17 +47,26 @@ def test_the_status_warns_of_outdated_collations_after_a_failover(lakebase: Loca
         assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
+@pytest.mark.promise("A killed primary without a replica starts again from storage, and no commit is lost")
 @pytest.mark.promise("The command orphans removes the files of interrupted transactions, and no others")
 def test_storage_forgets_what_a_lost_primary_interrupted(lakebase: LocalLakebase) -> None:
-    """The interrupted load stays in object storage, and the next compute finds its files there."""
+    """The interrupted load stays in object storage, and the next compute finds its files there.
+
+    Every id whose COMMIT came back is there after the second kill, and clients reach the new primary at the same address.
+    """
     primary = lakebase.settled().primary
 
     left = lakebase.command("orphans").stdout
     removed = lakebase.command("orphans", "--remove").stdout
-    lakebase.kill(primary)
-    time_of_first_write(lakebase.dsn(), "CREATE TABLE IF NOT EXISTS second ()")
+    with load(lakebase):
+        postgres = lakebase.postgres(primary)
+        lakebase.command("kill", "primary")
+        time_of_first_write(lakebase.dsn(), "CREATE TABLE IF NOT EXISTS second ()")
+        alive = list(filter(procfs.is_alive, postgres))
     lakebase.settled()
 
+    assert len(postgres) > 4
+    assert not alive, "processes of the killed PostgreSQL outlived it"
     assert "app: file" in left
     assert "no relation has them: --remove removes them" in left
     assert "removed" in removed
