@@ -77,6 +77,7 @@ def assert_space_is_used_again(writer: Writer, blocks: int) -> None:
     assert "invalid page" not in writer.postgres_log.read_text(errors="replace")
 
 
+@pytest.mark.soak
 @pytest.mark.promise("A new compute reuses the free space of tables")
 def test_free_space_is_found_after_a_clean_stop(shared: SharedCluster) -> None:
     """Otherwise each planned restart would make tables grow."""

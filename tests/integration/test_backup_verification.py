@@ -217,7 +217,7 @@ def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> No
             'statement 2 returned false in column "many"',
         ),
         ("select max(id) > 0 as recent from carts", 'statement 1 returned null in column "recent"'),
-        ("\\echo not SQL", 'syntax error at or near "\\"'),
+        pytest.param("\\echo not SQL", 'syntax error at or near "\\"', marks=pytest.mark.soak),
     ],
     ids=["false", "null", "error"],
 )

@@ -168,6 +168,8 @@ def test_a_copy_and_the_original_run_side_by_side(stopped: LocalLakebase, order:
     assert whose_rows(stopped) == {"both": ROWS, "original": ROWS}
 
 
+@pytest.mark.soak
+@pytest.mark.promise("A moved directory is the same lakebase")
 def test_one_directory_under_two_names_is_one_lakebase(running: LocalLakebase) -> None:
     """A bind mount shows the same directory under a second path, as in containers."""
     if os.geteuid() != 0:

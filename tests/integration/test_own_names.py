@@ -149,6 +149,7 @@ def test_declared_rules_limit_certificates_and_switching_off_ends_the_login(lake
     assert "rejects connection" in login(certified(lakebase, "shop_reader"))
 
 
+@pytest.mark.soak
 @pytest.mark.promise("Clients can verify a lakebase by its own hostnames")
 def test_names_and_logins_outlast_a_failover_a_restore_and_a_sleep(lakebase: LocalLakebase) -> None:
     """Each brings another compute, with a certificate of its own."""

@@ -98,11 +98,8 @@ def nothing(_: Writer) -> Callable[[], None]:
 
 
 @pytest.mark.promise("A promoted replica has every acknowledged commit, whatever became of the old primary")
-@pytest.mark.parametrize(
-    "fault",
-    [pytest.param(kill, marks=pytest.mark.soak), freeze, pytest.param(nothing, marks=pytest.mark.soak)],
-    ids=["killed", "frozen", "running"],
-)
+@pytest.mark.soak
+@pytest.mark.parametrize("fault", [kill, freeze, nothing], ids=["killed", "frozen", "running"])
 def test_a_promoted_replica_has_every_acknowledged_commit(
     shared: SharedCluster, fault: Callable[[Writer], Callable[[], None]]
 ) -> None:
@@ -181,7 +178,8 @@ def test_a_demotion_ends_the_primary_and_its_lease_at_once(shared: SharedCluster
 
 
 @pytest.mark.promise("A long query on a replica does not hold up its promotion")
-@pytest.mark.parametrize("in_the_way", [pytest.param("snapshot", marks=pytest.mark.soak), "lock"])
+@pytest.mark.soak
+@pytest.mark.parametrize("in_the_way", ["snapshot", "lock"])
 def test_a_query_on_the_replica_does_not_hold_up_its_promotion(shared: SharedCluster, in_the_way: str) -> None:
     """The query conflicts with a record that is already being replayed, and PostgreSQL is configured to wait 5 minutes for it."""
     with shared.turn() as cluster:

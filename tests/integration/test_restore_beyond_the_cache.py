@@ -1,6 +1,7 @@
 """A dump that is many times the members' disks is restored in one transaction, on a lakebase as `up` starts it.
 
 `LAKEBASE_RESTORE_MIB=20480` gives the default budgets with a cache of 1 GiB, and a page server of 2 GiB. It needs 45 GB of disk.
+`test_spilled_pages.py` has the same with a small cache.
 """
 
 import os
@@ -19,13 +20,13 @@ import pytest
 
 from lakebase_operator.naming import compute, page_server
 from lakebase_testing.admin import figure
-from lakebase_testing.environment import IS_SOAK, environment, scratch
+from lakebase_testing.environment import environment, scratch
 from lakebase_testing.faults import FailingDisk, sized_volume
 from lakebase_testing.local import NAME, LocalLakebase, compute_spec, superuser_dsn
 from lakebase_testing.postgres import Connection, StockServer, base_backup, value
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
-MIB = int(os.environ.get("LAKEBASE_RESTORE_MIB", "2048" if IS_SOAK else "96"))
+MIB = int(os.environ.get("LAKEBASE_RESTORE_MIB", "2048"))
 """The size of the dump as plain text."""
 CACHE_MIB = max(16, MIB // 20)
 WAL_MIB, TEMPORARY_MIB, PAGE_SERVER_MIB = max(512, 2 * CACHE_MIB), max(32, CACHE_MIB // 4), max(64, 2 * CACHE_MIB)
@@ -138,6 +139,7 @@ def restore_and_rewrite(lakebase: LocalLakebase, dump: Path, expected: list[obje
             follow(primary, replica)
 
 
+@pytest.mark.soak
 @pytest.mark.promise("A statement or transaction may write any amount, and the compute's cache keeps to its size")
 @pytest.mark.timeout(2 * SECONDS)
 def test_a_large_dump_is_restored_in_one_transaction_on_small_volumes() -> None:

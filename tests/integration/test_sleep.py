@@ -65,7 +65,7 @@ def test_commands_and_health_checks_do_not_wake(lakebase: LocalLakebase) -> None
 @pytest.mark.soak
 @pytest.mark.promise("A client that cannot wake its lakebase is told why")
 def test_frozen_operator_gives_the_client_a_sentence(lakebase: LocalLakebase) -> None:
-    """Only the operator starts a compute, so the client must not wait for ever. `test_proxy.py` has a limit below these 30 s."""
+    """Only the operator starts a compute, so the client must not wait for ever. `test_proxy.py` has a shorter wait."""
     lakebase.wait_asleep()
     operator = lakebase.process(OPERATOR)
 
