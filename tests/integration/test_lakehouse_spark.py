@@ -1,6 +1,6 @@
 """Spark reads from a lakehouse what PostgreSQL has: on an S3 server through Iceberg's own REST catalog, and from a directory.
 
-Needs Java and Maven. The two Java programs are in `tests/spark`.
+Needs Java 25 and Maven 3.10. The two Java programs are in `tests/spark`.
 """
 
 import os
@@ -348,6 +348,8 @@ def _spark(catalog: Mapping[str, str], directory: Path) -> Generator[Spark]:
     }
     # `spark-submit` opens these packages, too.
     options = [f"--add-opens=java.base/{it}=ALL-UNNAMED" for it in ("java.nio", "sun.nio.ch", "sun.util.calendar")]
+    # On Java 25 Netty otherwise avoids `Unsafe`, without which Iceberg's Arrow reads no column.
+    options.append("--sun-misc-unsafe-memory-access=allow")
     command = _java("Queries", directory, *options, *(f"-Dspark.{key}={text}" for key, text in settings.items()))
     environment, log = os.environ | _NO_METADATA_SERVICE | {"SPARK_LOCAL_IP": "127.0.0.1"}, directory / "spark.log"
     with (
@@ -380,7 +382,7 @@ def _spark(catalog: Mapping[str, str], directory: Path) -> Generator[Spark]:
 def _java(program: str, directory: Path, *options: str) -> list[str]:
     """Fetches the libraries of a program in `tests/spark`, and returns its command."""
     libraries = directory / f"{program}.classpath"
-    fetch = ["mvn", "--quiet", "--batch-mode", f"-P{program}", "dependency:build-classpath"]
+    fetch = ["mvn", "--quiet", "--batch-mode", f"-P{program}", "validate", "dependency:build-classpath"]
     subprocess.run([*fetch, f"-Dmdep.outputFile={libraries}"], cwd=_SOURCE, check=True, timeout=600)
     # The queries are small, so the optimising compiler would cost more than it saves.
     return ["java", "-XX:TieredStopAtLevel=1", *options, "-cp", libraries.read_text(), str(_SOURCE / f"{program}.java")]

@@ -7,7 +7,8 @@
   <artifactId>spark-reader</artifactId>
   <version>0</version>
   <properties>
-    <iceberg.version>1.11.0</iceberg.version>
+    <maven.compiler.release>25</maven.compiler.release>
+    <iceberg.version>1.12.0</iceberg.version>
   </properties>
   <dependencies>
     <!-- The SDK for S3. -->
@@ -21,10 +22,22 @@
     <profile>
       <id>Queries</id>
       <dependencies>
+        <!-- Iceberg has no runtime for a later Spark. -->
         <dependency>
           <groupId>org.apache.spark</groupId>
           <artifactId>spark-sql_2.13</artifactId>
-          <version>4.1.2</version>
+          <version>4.1.4</version>
+        </dependency>
+        <!-- The Hadoop that Spark brings does not run on Java 25. -->
+        <dependency>
+          <groupId>org.apache.hadoop</groupId>
+          <artifactId>hadoop-client-api</artifactId>
+          <version>3.5.0</version>
+        </dependency>
+        <dependency>
+          <groupId>org.apache.hadoop</groupId>
+          <artifactId>hadoop-client-runtime</artifactId>
+          <version>3.5.0</version>
         </dependency>
         <dependency>
           <groupId>org.apache.iceberg</groupId>
@@ -54,22 +67,47 @@
           <version>${iceberg.version}</version>
         </dependency>
         <dependency>
-          <groupId>org.eclipse.jetty</groupId>
-          <artifactId>jetty-servlet</artifactId>
-          <version>11.0.26</version>
+          <groupId>org.eclipse.jetty.ee10</groupId>
+          <artifactId>jetty-ee10-servlet</artifactId>
+          <version>12.1.16</version>
         </dependency>
         <dependency>
           <groupId>org.xerial</groupId>
           <artifactId>sqlite-jdbc</artifactId>
-          <version>3.50.3.0</version>
+          <version>3.55.0.0</version>
         </dependency>
         <!-- Without a logger, the catalog would not say why it refuses a request. -->
         <dependency>
           <groupId>org.slf4j</groupId>
           <artifactId>slf4j-simple</artifactId>
-          <version>2.0.17</version>
+          <version>2.0.20</version>
         </dependency>
       </dependencies>
     </profile>
   </profiles>
+  <build>
+    <plugins>
+      <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <executions>
+          <execution>
+            <goals>
+              <goal>enforce</goal>
+            </goals>
+            <configuration>
+              <rules>
+                <requireJavaVersion>
+                  <version>${maven.compiler.release}</version>
+                </requireJavaVersion>
+                <requireMavenVersion>
+                  <version>3.10</version>
+                </requireMavenVersion>
+              </rules>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
+    </plugins>
+  </build>
 </project>
