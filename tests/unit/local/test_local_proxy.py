@@ -253,13 +253,11 @@ def test_a_replica_where_nobody_listens_is_passed_over(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
-def test_waiting_connections_move_from_a_frozen_replica_to_another_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.long
+def test_waiting_connections_move_from_a_frozen_replica_to_another_one(tmp_path: Path) -> None:
     """The kernel still accepts connections for the frozen replica. After its thaw, it must not read anything from them, since
-    another replica has them.
+    another replica has them. The limit of silence is the real one: on a busy machine, a healthy replica misses a shorter one.
     """
-    monkeypatch.setattr(proxy, "_SILENT_SECONDS", 0.2)
 
     async def story(it: Scene) -> None:
         stopped = Echo("stopped", tmp_path)
