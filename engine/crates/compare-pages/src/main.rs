@@ -70,7 +70,7 @@ fn compare(ours: &Path, theirs: &Path, kinds: &Path) -> Result<Verdict, String> 
 fn compare_file(name: &str, (rmgr, fork, segment): (u8, Fork, u32), ours: &[u8], theirs: &[u8], verdict: &mut Verdict) {
     /// Blocks in a relation file (`RELSEG_SIZE`).
     const SEGMENT_BLOCKS: u32 = 131_072;
-    for (at, their_bytes) in theirs.chunks_exact(PAGE_BYTES).enumerate() {
+    for (at, their_bytes) in theirs.as_chunks::<PAGE_BYTES>().0.iter().enumerate() {
         if their_bytes.iter().all(|byte| *byte == 0) {
             verdict.zero += 1;
             continue;

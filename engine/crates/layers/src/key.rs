@@ -216,7 +216,7 @@ impl Key {
         let mut bytes = [0; KEY_BYTES];
         bytes[..4].copy_from_slice(&hash.to_be_bytes());
         bytes[4] = kind;
-        for (to, number) in bytes[5..17].chunks_exact_mut(4).zip(numbers) {
+        for (to, number) in bytes[5..17].as_chunks_mut::<4>().0.iter_mut().zip(numbers) {
             to.copy_from_slice(&number.to_be_bytes());
         }
         bytes[17] = fork;

@@ -211,13 +211,13 @@ impl Manifest {
         }
         let (sources, described) = rest.split_at(source_count as usize * SOURCE_BYTES);
         let mut branches = Vec::from([manifest.log.branch]);
-        for mut source in sources.chunks_exact(SOURCE_BYTES).map(Fields) {
+        for mut source in sources.as_chunks::<SOURCE_BYTES>().0.iter().map(|source| Fields(source)) {
             if ClusterId(source.array()?) != manifest.log.cluster {
                 return Err(ManifestError::Malformed("a source is of another lakebase"));
             }
             branches.push(BranchId(source.array()?));
         }
-        let layers = described.chunks_exact(LAYER_BYTES).map(|layer| decode_layer(layer, &branches));
+        let layers = described.as_chunks::<LAYER_BYTES>().0.iter().map(|layer| decode_layer(layer, &branches));
         manifest.layers = layers.collect::<Result<_, _>>()?;
         manifest.check(manifest.layers.iter())?;
         if manifest.sources() != branches[1..] {

@@ -63,11 +63,12 @@ impl Elf {
         let text = |offset| Some(std::ffi::CStr::from_bytes_until_nul(&part(offset)?).ok()?.to_str().ok()?.to_owned());
         let header = part(0)?.get(..HEADER_BYTES).filter(|header| header.starts_with(MAGIC))?.to_vec();
         let table = part(number(&header[32..40]))?;
-        let segments = table.chunks_exact(SEGMENT_BYTES).take(number(&header[56..58]));
+        let segments = table.as_chunks::<SEGMENT_BYTES>().0.iter().take(number(&header[56..58]));
         let of_kind = |kind| segments.clone().filter(move |segment| number(&segment[..4]) == kind);
         let offset = |segment: &[u8]| number(&segment[8..16]);
         let dynamic = part(offset(of_kind(PT_DYNAMIC).next()?))?;
-        let entries = dynamic.chunks_exact(DYNAMIC_ENTRY_BYTES).map(|entry| (number(&entry[..8]), number(&entry[8..])));
+        let entries =
+            dynamic.as_chunks::<DYNAMIC_ENTRY_BYTES>().0.iter().map(|entry| (number(&entry[..8]), number(&entry[8..])));
         let entries = entries.take_while(|(tag, _)| *tag != DT_NULL);
         let values = |wanted| entries.clone().filter(move |(tag, _)| *tag == wanted).map(|(_, value)| value);
         let address = values(DT_STRTAB).next()?;

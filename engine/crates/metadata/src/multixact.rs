@@ -84,7 +84,7 @@ impl<'a> Creation<'a> {
     /// Offset, transaction id and status of each member.
     pub fn members(&self) -> impl Iterator<Item = (u32, u32, u8)> + use<'a> {
         let mut offset = self.offset;
-        self.members.chunks_exact(MEMBER_BYTES).map(move |member| {
+        self.members.as_chunks::<MEMBER_BYTES>().0.iter().map(move |member| {
             let at = offset;
             offset = offset.wrapping_add(1);
             (at, u32::from_le_bytes([member[0], member[1], member[2], member[3]]), member[4])

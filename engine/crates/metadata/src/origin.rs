@@ -42,7 +42,7 @@ impl Origins {
             return Err(OriginsError("it has another format"));
         }
         let mut origins = Origins::default();
-        for entry in entries.chunks_exact(ENTRY_BYTES) {
+        for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
             let lsn = entry.iter().skip(8).rev().fold(0, |lsn, byte| lsn << 8 | u64::from(*byte));
             origins.0.insert(u16::from_le_bytes([entry[0], entry[1]]), Lsn(lsn));
         }

@@ -139,7 +139,7 @@ impl<'a> Ending<'a> {
 
     /// OIDs of the relations, in any database, whose definition or file a commit may have changed.
     pub fn invalidated_relations(&self) -> impl Iterator<Item = u32> + use<'a> {
-        let messages = self.invalidations.chunks_exact(INVALIDATION_BYTES);
+        let messages = self.invalidations.as_chunks::<INVALIDATION_BYTES>().0.iter();
         messages.filter(|message| message[0] == RELATION_INVALIDATION).filter_map(|message| u32s(message).nth(2))
     }
 

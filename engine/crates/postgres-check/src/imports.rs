@@ -39,13 +39,16 @@ fn imports(file: &[u8]) -> Option<Vec<&str>> {
         Some(bytes.get(offset..offset + length)?.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
     };
     file.strip_prefix(b"\x7fELF\x02\x01")?;
-    let sections = file.get(number(file, 0x28, 8)?..)?.chunks_exact(SECTION_BYTES).take(number(file, 0x3C, 2)?);
+    let sections =
+        file.get(number(file, 0x28, 8)?..)?.as_chunks::<SECTION_BYTES>().0.iter().take(number(file, 0x3C, 2)?);
     let contents = |section: &[u8]| file.get(number(section, 0x18, 8)?..)?.get(..number(section, 0x20, 8)?);
-    let symbols = sections.clone().find(|section| number(section, 4, 4) == Some(DYNAMIC_SYMBOLS))?;
+    let symbols = sections.clone().find(|section| number(*section, 4, 4) == Some(DYNAMIC_SYMBOLS))?;
     let names = contents(sections.clone().nth(number(symbols, 0x28, 4)?)?)?;
-    let undefined = contents(symbols)?.chunks_exact(SYMBOL_BYTES).filter(|symbol| number(symbol, 6, 2) == Some(0));
-    let name =
-        |symbol: &[u8]| std::ffi::CStr::from_bytes_until_nul(names.get(number(symbol, 0, 4)?..)?).ok()?.to_str().ok();
+    let undefined =
+        contents(symbols)?.as_chunks::<SYMBOL_BYTES>().0.iter().filter(|symbol| number(*symbol, 6, 2) == Some(0));
+    let name = |symbol: &[u8; SYMBOL_BYTES]| {
+        std::ffi::CStr::from_bytes_until_nul(names.get(number(symbol, 0, 4)?..)?).ok()?.to_str().ok()
+    };
     undefined.map(name).collect()
 }
 

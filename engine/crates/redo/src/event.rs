@@ -72,9 +72,10 @@ pub fn events_of(record: &Record) -> impl Iterator<Item = Event> + '_ {
         rmgr::DBASE => (&[][..], dropped_databases(record)),
         _ => (&[][..], None),
     };
-    let relations = relations.chunks_exact(LOCATOR_BYTES).filter_map(|bytes| locator(&mut Reader::new(bytes)).ok());
+    let relations =
+        relations.as_chunks::<LOCATOR_BYTES>().0.iter().filter_map(|bytes| locator(&mut Reader::new(bytes)).ok());
     let databases = databases.into_iter().flat_map(|(database, tablespaces)| {
-        let tablespaces = tablespaces.chunks_exact(4).filter_map(|bytes| Reader::new(bytes).u32().ok());
+        let tablespaces = tablespaces.as_chunks::<4>().0.iter().map(|bytes| u32::from_le_bytes(*bytes));
         tablespaces.map(move |tablespace| Event::DropDatabase(Database { tablespace, database }))
     });
     first.into_iter().chain(relations.map(Event::DropRelation)).chain(databases)

@@ -161,7 +161,7 @@ pub(crate) fn recompress(page: &mut Page, data: &[u8]) -> Result<(), RedoError> 
         let rows = usize::from(opaque.count(&old)) * TID_BYTES;
         let rows = old.0.get(DATA_START..DATA_START + rows).ok_or(BROKEN)?;
         if !rows.is_empty() {
-            written.put_rows(rows.chunks_exact(TID_BYTES).map(row))?;
+            written.put_rows(rows.as_chunks::<TID_BYTES>().0.iter().map(|tid| row(tid)))?;
         }
         opaque.set_flag(written.page, flags::COMPRESSED, true);
         opaque.set_count(written.page, 0);
@@ -190,7 +190,7 @@ pub(crate) fn recompress(page: &mut Page, data: &[u8]) -> Result<(), RedoError> 
             }
             action::ADD_ITEMS => {
                 let count = usize::from(data.u16()?);
-                let added = data.take(count * TID_BYTES)?.chunks_exact(TID_BYTES).map(row);
+                let added = data.take(count * TID_BYTES)?.as_chunks::<TID_BYTES>().0.iter().map(|tid| row(tid));
                 let rows = Rows::of(take_segment(&mut old_rest)?);
                 written.put_rows(Merged(added.peekable(), rows.peekable()))?;
             }
@@ -224,7 +224,7 @@ mod tests {
         let opaque = Opaque::of(&page).unwrap();
         opaque.set_flag(&mut page, flags::DATA | flags::LEAF, true);
         opaque.set_count(&mut page, rows.len() as u16);
-        for (place, row) in page.0[DATA_START..].chunks_exact_mut(TID_BYTES).zip(&rows) {
+        for (place, row) in page.0[DATA_START..].as_chunks_mut::<TID_BYTES>().0.iter_mut().zip(&rows) {
             place.copy_from_slice(&tid(*row));
         }
         // One action: add a TID to the first segment.

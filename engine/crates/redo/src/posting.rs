@@ -83,7 +83,7 @@ pub(crate) fn remove(page: &mut Page, number: u16, positions: U16s<'_>) -> Resul
     let entry = page.item(number)?;
     let (key_size, list) = parts(entry)?;
     let (mut next, mut length) = (0, 0);
-    for (position, tid) in entry[list].chunks_exact(TID_BYTES).enumerate() {
+    for (position, tid) in entry[list].as_chunks::<TID_BYTES>().0.iter().enumerate() {
         if positions.get(next).is_some_and(|removed| usize::from(removed) == position) {
             next += 1;
             continue;

@@ -73,6 +73,6 @@ impl<'a> U16s<'a> {
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = u16> {
-        self.0.chunks_exact(2).map(|bytes| u16::from_le_bytes([bytes[0], bytes[1]]))
+        self.0.as_chunks::<2>().0.iter().map(|bytes| u16::from_le_bytes(*bytes))
     }
 }

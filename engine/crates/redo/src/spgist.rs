@@ -194,7 +194,7 @@ fn kill(
     sorted.iter_mut().zip(numbers.iter()).for_each(|(place, number)| *place = number);
     sorted.sort_unstable();
     let mut bytes = [0; 2 * INDEX_ITEMS_MAX];
-    for (place, number) in bytes.chunks_exact_mut(2).zip(sorted.iter()) {
+    for (place, number) in bytes.as_chunks_mut::<2>().0.iter_mut().zip(sorted.iter()) {
         place.copy_from_slice(&number.to_le_bytes());
     }
     page.delete_items(U16s::new(&bytes[..2 * sorted.len()]))?;
@@ -432,7 +432,7 @@ fn vacuum_redirect(mut main: Reader<'_>, page: &mut Page) -> Result<(), RedoErro
     }
     let mut bytes = [0; 2 * INDEX_ITEMS_MAX];
     let mut removed = 0;
-    for (place, number) in bytes.chunks_exact_mut(2).zip(first..=page.item_count()) {
+    for (place, number) in bytes.as_chunks_mut::<2>().0.iter_mut().zip(first..=page.item_count()) {
         place.copy_from_slice(&number.to_le_bytes());
         opaque.count(page, State::Placeholder, -1);
         removed += 1;

@@ -355,8 +355,8 @@ impl Model for LeaseWorld {
             if writer == 0 && machine.poll_timeout().is_some_and(|at| at <= self.now()) {
                 actions.push(Action::Timer);
             }
-            for acceptor in 0..ACCEPTORS {
-                if !self.queues[writer][acceptor].is_empty() {
+            for (acceptor, queue) in self.queues[writer].iter().enumerate() {
+                if !queue.is_empty() {
                     actions.push(Action::Deliver { writer, acceptor });
                 }
             }

@@ -64,24 +64,24 @@ pub struct Disk {
 impl Disk {
     fn write(&mut self, segment: Lsn, offset: u64, bytes: &[u8]) {
         assert!(self.segments.contains_key(&segment), "write to a segment that does not exist: {segment}");
-        for (i, block) in bytes.chunks_exact(4096).enumerate() {
-            self.pending.push((segment, offset / 4096 + i as u64, block.try_into().unwrap()));
+        for (i, block) in bytes.as_chunks::<4096>().0.iter().enumerate() {
+            self.pending.push((segment, offset / 4096 + i as u64, *block));
         }
     }
 
     /// Makes this write alone durable. It replaces earlier writes to its blocks.
     fn write_durably(&mut self, segment: Lsn, offset: u64, bytes: &[u8]) {
         let blocks = self.segments.get_mut(&segment).expect("a durable write to a segment that does not exist");
-        for (i, block) in bytes.chunks_exact(4096).enumerate() {
+        for (i, block) in bytes.as_chunks::<4096>().0.iter().enumerate() {
             let index = offset / 4096 + i as u64;
             self.pending.retain(|(s, b, _)| (*s, *b) != (segment, index));
-            blocks.insert(index, block.try_into().unwrap());
+            blocks.insert(index, *block);
         }
     }
 
     pub fn read_at(&self, segment: Lsn, offset: u64, buffer: &mut [u8]) -> Result<(), ReadFailed> {
         let blocks = self.segments.get(&segment).ok_or(ReadFailed)?;
-        for (i, target) in buffer.chunks_exact_mut(4096).enumerate() {
+        for (i, target) in buffer.as_chunks_mut::<4096>().0.iter_mut().enumerate() {
             let index = offset / 4096 + i as u64;
             let written = self.pending.iter().rev().find(|(s, b, _)| (*s, *b) == (segment, index)).map(|(_, _, b)| b);
             target.copy_from_slice(written.or(blocks.get(&index)).unwrap_or(&[0; 4096]));

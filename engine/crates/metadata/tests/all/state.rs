@@ -67,7 +67,7 @@ impl State {
             for name in names(&directory) {
                 let first = slru.first_page(&name).expect("a file of an SLRU");
                 let bytes = fs::read(directory.join(&name)).expect("a readable file");
-                for (page, number) in bytes.chunks_exact(SLRU_PAGE_BYTES).zip(first..) {
+                for (page, number) in bytes.as_chunks::<SLRU_PAGE_BYTES>().0.iter().zip(first..) {
                     assert_eq!((name.clone(), number - first), slru.file(number));
                     pages.insert((slru, number), Box::new(page.try_into().expect("a page")));
                 }

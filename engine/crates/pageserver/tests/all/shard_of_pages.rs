@@ -63,7 +63,7 @@ fn requests_are_answered_out_of_order() {
     for _ in &asked {
         let (id, pages) = reader.answer();
         let stripe = (id - asked[0]) as u32;
-        for (number, page) in pages.unwrap().chunks_exact(8192).enumerate() {
+        for (number, page) in pages.unwrap().as_chunks::<8192>().0.iter().enumerate() {
             let block = stripe * 64 + number as u32;
             check_page(block, world.history[&block].last().unwrap().1, page);
         }
@@ -206,7 +206,7 @@ fn neighbouring_pages_are_read_together() {
     for first in (0..BLOCKS / 64 * 64).step_by(64) {
         reader.request(first, 64, NEWEST, world.end());
         let (_, pages) = reader.answer();
-        for (block, page) in (first..).zip(pages.unwrap().chunks_exact(8192)) {
+        for (block, page) in (first..).zip(pages.unwrap().as_chunks::<8192>().0) {
             check_page(block, world.history[&block].last().unwrap().1, page);
         }
     }

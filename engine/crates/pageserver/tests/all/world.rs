@@ -68,7 +68,7 @@ pub fn contents(block: u32, version: u64) -> Vec<u8> {
     page[14..16].copy_from_slice(&8192u16.to_le_bytes());
     page[16..18].copy_from_slice(&8192u16.to_le_bytes());
     page[18..20].copy_from_slice(&(8192u16 | 4).to_le_bytes());
-    for word in page[24..4096].chunks_exact_mut(8) {
+    for word in page[24..4096].as_chunks_mut::<8>().0 {
         random ^= random << 13;
         random ^= random >> 7;
         random ^= random << 17;

@@ -123,8 +123,8 @@ fn only_sealed_segments_are_archived() {
         until_archived(&mut writer, safekeeper, segment_start(2));
     }
     assert_eq!(vec![segment_start(0), segment_start(1)], store.segments());
-    for (number, wal) in writer.wal.chunks_exact(SEGMENT_BYTES as usize).enumerate() {
-        assert!(wal == block_on(store.archive().get_segment(segment_start(number as u64))).unwrap(), "{number}");
+    for (number, wal) in writer.wal.as_chunks::<{ SEGMENT_BYTES as usize }>().0.iter().enumerate() {
+        assert!(*wal == *block_on(store.archive().get_segment(segment_start(number as u64))).unwrap(), "{number}");
     }
     // A safekeeper that was down archives the segments that it has missed. A restarted one continues where it was.
     // The first member is the one that uploads, so the second has to stand in.

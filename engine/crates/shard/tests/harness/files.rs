@@ -87,7 +87,7 @@ impl Files {
             for name in names(&directory) {
                 let first = of.first_page(&name).expect("a file of an SLRU");
                 let bytes = fs::read(directory.join(&name)).expect("a readable file");
-                for (page, number) in bytes.chunks_exact(SLRU_PAGE_BYTES).zip(first..) {
+                for (page, number) in bytes.as_chunks::<SLRU_PAGE_BYTES>().0.iter().zip(first..) {
                     files.slru_pages.insert((slru, number), page.to_vec());
                 }
             }

@@ -104,7 +104,7 @@ pub fn compare(moment: &Moment, shards: &[Shard]) -> Verdict {
         if *length as usize > file.len() / PAGE_BYTES {
             verdict.fault(format!("{relation:?} {fork:?}: {length} blocks, {} bytes in the file", file.len()));
         }
-        for (theirs, block) in file.chunks_exact(PAGE_BYTES).zip(0..) {
+        for (theirs, block) in file.as_chunks::<PAGE_BYTES>().0.iter().zip(0..) {
             if block >= *length {
                 verdict.zero_beyond += 1;
                 if moment.is_recovery {

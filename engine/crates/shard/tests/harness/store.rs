@@ -161,7 +161,7 @@ fn import_fork(
     put: &mut dyn FnMut(Key, Vec<u8>),
 ) {
     let blocks = (bytes.len() / 8192) as u32;
-    for (page, block) in bytes.chunks_exact(8192).zip(0..) {
+    for (page, block) in bytes.as_chunks::<8192>().0.iter().zip(0..) {
         put(striping.block(relation, fork, block), page.to_vec());
     }
     for stripe in 0..blocks.div_ceil(striping.stripe_blocks).max(1) {

@@ -192,7 +192,7 @@ impl Server {
         let address = listener.local_address().unwrap().to_string();
         let (serving, served) = (followers.clone(), log.clone());
         driver::spawn(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 let connection = listener.accept().await.unwrap();
                 let (followers, log, logs) = (serving.clone(), served.clone(), logs.clone());
                 driver::spawn(async move {
