@@ -191,7 +191,10 @@ fn s3(environment: &Environment) -> AmazonS3Builder {
 }
 
 fn google(environment: &Environment) -> GoogleCloudStorageBuilder {
-    environment.builder("GOOGLE_", GoogleCloudStorageBuilder::from_env, GoogleCloudStorageBuilder::with_config)
+    // Batches belong to Google's JSON API. All other requests use its XML API, and an endpoint may offer only that.
+    environment
+        .builder("GOOGLE_", GoogleCloudStorageBuilder::from_env, GoogleCloudStorageBuilder::with_config)
+        .with_disable_bulk_delete(true)
 }
 
 fn azure(environment: &Environment) -> MicrosoftAzureBuilder {
