@@ -51,7 +51,7 @@ _LOGS_SECONDS = 60.0
 
 # The lock file has the pid, and after the supervisor's end a second line: `_STOPPED`, or its error. The pid is padded, and the
 # error cut, so that both fit into the file's one block: writing them needs no free space on a full disk.
-_PID_CHARACTERS = 20
+_PID_CHARACTERS = 32
 _ERROR_BYTES_MAX = 400
 _STOPPED = "stopped"
 # `running_supervisor` holds the lock briefly, so a starting supervisor tries several times before it gives up.
