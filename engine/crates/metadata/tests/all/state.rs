@@ -69,7 +69,7 @@ impl State {
                 let bytes = fs::read(directory.join(&name)).expect("a readable file");
                 for (page, number) in bytes.as_chunks::<SLRU_PAGE_BYTES>().0.iter().zip(first..) {
                     assert_eq!((name.clone(), number - first), slru.file(number));
-                    pages.insert((slru, number), Box::new(page.try_into().expect("a page")));
+                    pages.insert((slru, number), Box::new(*page));
                 }
             }
         }
