@@ -60,10 +60,10 @@ generate: build ## Regenerate derived files: api/engine_config.py, platform/admi
 docs: build/mkdocs/installed ## Build the manual as a searchable site in build/site/; fails on a broken link
 	@build/mkdocs/bin/python scripts/docs build/site
 
-# MkDocs has its own environment: no other target needs it, and it needs no set-up but Python's venv.
-build/mkdocs/installed: docs/site/requirements.txt
-	@python3 -m venv --clear $(@D)
-	@$(@D)/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement $<
+# MkDocs has its own environment: no other target needs it.
+build/mkdocs/installed: docs/site/requirements.txt | setup
+	@$(VENV)/python -m venv --clear $(@D)
+	@$(@D)/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --only-binary :all: --requirement $<
 	@touch $@
 
 fmt: ## Format Rust and Python
