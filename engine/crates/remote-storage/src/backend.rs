@@ -114,7 +114,7 @@ impl Backend {
         let before = Path::parse(before).unwrap_or_default();
         let mut listed = self.store.list_with_offset(directory.as_ref(), &before);
         while let Some(object) = listed.next().await {
-            let location = object?.location;
+            let location = object.map_err(AttemptError::of_listing)?.location;
             if location == *path || (has_order && location > *path) {
                 return Ok(location == *path);
             }

@@ -106,6 +106,17 @@ impl AttemptError {
         AttemptError::Temporary(cause.to_string())
     }
 
+    /// Only the code in its answer makes the failure of a list final. A bare 404 comes from a proxy, and is no missing object.
+    pub(crate) fn of_listing(error: object_store::Error) -> Self {
+        use object_store::Error::{Generic, NotFound, PermissionDenied, Unauthenticated};
+        match error {
+            NotFound { source, .. } | PermissionDenied { source, .. } | Unauthenticated { source, .. } => {
+                Generic { store: "list", source }.into()
+            }
+            other => other.into(),
+        }
+    }
+
     /// Only a deletion counts as locked: for a write, the same answer says that the object exists.
     pub(crate) fn of_deletion(error: object_store::Error) -> Self {
         let text = with_cause(&error);
@@ -118,8 +129,8 @@ impl AttemptError {
 /// counted as a missing object, a misspelt bucket would look like an empty shard.
 const NO_OBJECT: [&str; 4] = ["NoSuchKey", "BlobNotFound", "NoSuchUpload", "NoSuchVersion"];
 
-/// Error codes that mean "no such bucket". `object_store` does not distinguish this failure of a list from others, so the code in
-/// the text decides.
+/// Error codes that mean "no such bucket". `object_store` does not distinguish that from a missing object, so the code in the
+/// text decides.
 const NO_BUCKET: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 /// Error codes that no further attempt changes: the store lacks a feature, such as conditional writes, or is in another region.
 const NEVER: [&str; 2] = ["NotImplemented", "AuthorizationHeaderMalformed"];
@@ -287,6 +298,17 @@ mod tests {
         assert!(matches!(error("404 page not found\n"), AttemptError::Temporary(_)));
         assert!(matches!(error(""), AttemptError::NotFound));
         assert!(matches!(error("<Error><Code>NoSuchKey</Code></Error>"), AttemptError::NotFound));
+    }
+
+    #[test]
+    fn list_never_fails_as_a_missing_object() {
+        let error = |words: &str| {
+            let answer = format!("Server returned non-2xx status code: 404 Not Found: {words}");
+            AttemptError::of_listing(object_store::Error::NotFound { path: "d/".to_owned(), source: answer.into() })
+        };
+        assert!(matches!(error(""), AttemptError::Temporary(_)));
+        assert!(matches!(error("<Error><Code>NoSuchKey</Code></Error>"), AttemptError::Temporary(_)));
+        assert!(matches!(error("<Error><Code>NoSuchBucket</Code></Error>"), AttemptError::Rejected(_)));
     }
 
     /// Regression: keys that may not delete were retried for a minute.

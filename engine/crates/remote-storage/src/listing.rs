@@ -173,7 +173,8 @@ impl Backend {
                     let delimiter = (wanted == Wanted::Directories).then(|| DELIMITER.into());
                     let offset = after.as_ref().filter(|_| token.is_none()).map(Path::to_string);
                     let options = PaginatedListOptions { delimiter, offset, page_token: token, ..Default::default() };
-                    let listed = pages.list_paginated(prefix.as_deref(), options).await?;
+                    let listed =
+                        pages.list_paginated(prefix.as_deref(), options).await.map_err(AttemptError::of_listing)?;
                     page(listed.result, listed.page_token)
                 }
                 (Writes::Local(_), Wanted::Directories) => {
@@ -207,7 +208,8 @@ impl Backend {
                     let prefix = format!("{path}{DELIMITER}");
                     let max_keys = Some(FIRST_KEYS[usize::from(token.is_some())]);
                     let options = PaginatedListOptions { max_keys, page_token: token, ..Default::default() };
-                    let listed = pages.list_paginated(Some(&prefix), options).await?;
+                    let listed =
+                        pages.list_paginated(Some(&prefix), options).await.map_err(AttemptError::of_listing)?;
                     let keys = listed.result.objects.iter().map(|object| object.location.as_ref());
                     let first = keys.filter_map(|key| key.strip_prefix(&prefix)).filter(|name| wanted(name)).min();
                     Ok((first.map(str::to_owned), listed.page_token.filter(|token| !token.is_empty())))
