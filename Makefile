@@ -13,7 +13,7 @@ PREFIX = /usr/local
 # What scripts/setup installs; each target that needs more than a lakebase says so.
 export LAKEBASE_SETUP_SUITES ?= $(if $(filter setup,$(MAKECMDGOALS)),tools)
 # The tools are only for tests beyond those of `make test`. One cargo call: more packages can mean more features, and a rebuild.
-BUILT ?= -p lakebase -p vfs $(if $(filter-out demo unit,$(LAKEBASE_SETUP_SUITES)),-p compare-pages -p generate-tables)
+BUILT ?= -p lakebase -p vfs $(if $(filter-out demo images unit,$(LAKEBASE_SETUP_SUITES)),-p compare-pages -p generate-tables)
 
 # rustup installs cargo there, and set-up does not edit the shell's start-up files.
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -66,7 +66,8 @@ build/mkdocs/installed: docs/site/requirements.txt | setup
 	@$(@D)/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --only-binary :all: --requirement $<
 	@touch $@
 
-fmt: ## Format Rust and Python
+fmt quick: export LAKEBASE_SETUP_SUITES := unit
+fmt: setup ## Format Rust and Python
 	$(ENGINE) cargo fmt --all
 	$(VENV)/ruff check --fix --quiet operator packaging tests --config operator/pyproject.toml || true
 	$(VENV)/ruff format --quiet operator packaging tests --config operator/pyproject.toml
@@ -76,7 +77,6 @@ lint: build ## Check formatting, clippy, types and import layers, and compile th
 	@scripts/lint
 
 # The planner's random walks take minutes, so they are left to `make check`.
-quick: export LAKEBASE_SETUP_SUITES := unit
 quick: setup ## The inner loop, within a minute once built: the pure crates' tests that need no server, and the planner's rules
 	@$(VENV)/python scripts/quick
 	@$(VENV)/pytest -q tests/unit/plan --ignore-glob='*/test_model_check.py' --ignore-glob='*/test_planted_bugs.py'
@@ -87,7 +87,7 @@ check: lint build-tests ## Before a commit: lint, Rust and Python unit tests, do
 
 demo: export LAKEBASE_SETUP_SUITES := demo
 demo: build ## Start a local lakebase, kill its primary under load, and check that no acknowledged commit is lost
-	@export LAKEBASE_TEST_MAJOR=18; $(WITH_ENV) PYTHONPATH=tests python -m demo
+	@$(WITH_ENV) PYTHONPATH=tests python -m demo
 
 # The first tier needs no further tools, so a newcomer does not wait for Chromium or an S3 server.
 test: export LAKEBASE_SETUP_SUITES := $(if $(ONLY),browser integration,unit)
@@ -97,6 +97,7 @@ test: $(if $(ONLY),build-tests,build) ## Set up, build, and run the unit tests, 
 test-all: ## That, and a test for every promise that needs no Kubernetes
 	@$(MAKE) test ONLY=all
 
+images images-twice: export LAKEBASE_SETUP_SUITES := images
 images: build ## Build the images lakebase/engine:dev, engine-postgis:dev, operator:dev and lakehouse:dev (docker); EXTENSIONS="timescaledb pg_partman" adds one for each of these, ONLY_17=1 leaves PostgreSQL 18 out
 	@scripts/extension-images --list $(EXTENSIONS) >/dev/null
 	@scripts/images
