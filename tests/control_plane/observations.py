@@ -24,6 +24,7 @@ from lakebase_operator.api.status import (
     SafekeeperGrant,
     Signal,
 )
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.plan.model import Endpoints, Observed, ObservedMember, Stored
 from lakebase_operator.plan.reports import (
     CallProblem,
@@ -68,7 +69,7 @@ _FIRST = FailoverRecord(
 def situation(observed: Observed) -> Situation:
     """The observation on one machine, with the figures that its primary would report."""
     spec = ClusterSpec.model_validate({"objectStorage": {"url": "s3://bucket/demo"}, "compute": {"replicas": 2}})
-    access = Access("lakebase {}".format, "127.0.0.1:26217", "127.0.0.1:26218", up="lakebase up")
+    access = Access(Commands(), "127.0.0.1:26217", "127.0.0.1:26218", up="lakebase up")
     serves = observed.status.failover is None and not observed.status.is_asleep
     measured = Measured("18.6", 4300 << 20, 12) if serves else Measured()
     members = from_observed(observed).members

@@ -10,6 +10,7 @@ import pytest
 from control_plane.clusters import demo
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.target import Target
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
 
@@ -26,7 +27,7 @@ def scripted(
     parts = SimpleNamespace(
         name="demo",
         host_name="demo",
-        command="lakebase {}".format,
+        command=Commands(),
         check_running=lambda: None,
         accepted_spec=lambda: demo().spec,
         read_status=status,

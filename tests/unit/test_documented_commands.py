@@ -113,7 +113,10 @@ def test_the_commands_of_documents_are_found() -> None:
 
 @pytest.mark.parametrize(
     ("program", "without", "common"),
-    [("lakebase", "**Kubernetes only.**", {"--dir"}), ("kubectl lakebase", "**Local only.**", {"-n", "--namespace"})],
+    [
+        ("lakebase", "**Kubernetes only.**", {"--dir"}),
+        ("kubectl lakebase", "**Local only.**", {"-n", "--namespace", "--context"}),
+    ],
 )
 def test_the_reference_has_exactly_the_commands_and_options_of_each_platform(
     program: str, without: str, common: set[str]

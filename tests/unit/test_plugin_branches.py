@@ -303,7 +303,7 @@ def test_restore_without_a_terminal_only_shows_what_would_be_lost(cluster: Clust
     shown = cluster.type("restore demo --to '2026-12-22 08:00 UTC'", 1)
 
     assert "demo goes back to 2026-12-22 08:00:00 UTC (LSN 0/30)" in shown
-    assert "kept for 2h: `kubectl lakebase restore demo --undo`" in shown
+    assert "kept for 2h: `kubectl lakebase restore demo -n shop --undo`" in shown
     assert "add --yes" in shown
     assert json.loads(annotations(cluster.objects[DEMO])[naming.ANNOTATION_REQUEST])["kind"] == "preview"
 

@@ -18,6 +18,7 @@ from lakebase_operator.api.stream import StandbyStatus, StreamStatus, failed_pro
 from lakebase_operator.api.survival import Survives
 from lakebase_operator.cli.local.status_observed import is_outage
 from lakebase_operator.cli.views.summary import summary_text
+from lakebase_operator.command_lines import PLUGIN, Commands
 from lakebase_operator.plan.model import Observed, Stored
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform.kubernetes.access import access_to
@@ -76,7 +77,11 @@ def test_the_window_is_also_shown_in_its_own_zone() -> None:
 @pytest.mark.parametrize("has_port", [False, True])
 def test_the_pooler_for_reads_has_its_address(has_port: bool) -> None:
     """It differs from the pooler's only in the port."""
-    situation = replace(seen(), spec=demo(pooler={"readOnly": has_port}).spec, access=access_to("demo", "ns", ""))
+    situation = replace(
+        seen(),
+        spec=demo(pooler={"readOnly": has_port}).spec,
+        access=access_to(Commands(PLUGIN, "demo", namespace="ns")),
+    )
 
     assert ("  read pooler postgresql://app@demo-pooler.ns:5433/app\n" in shown(situation)) is has_port
 
@@ -184,7 +189,10 @@ def test_full_disks_stop_writes_only_if_they_are_a_majority(full: str, health: s
 
 @pytest.mark.parametrize(
     ("reason", "verb"),
-    [("HandingOver", "handover --cancel demo -n shop"), ("StreamSealed", "branch create demo -n shop NAME")],
+    [
+        ("HandingOver", "kubectl lakebase handover demo --cancel -n shop"),
+        ("StreamSealed", "kubectl lakebase branch create demo -n shop NAME"),
+    ],
 )
 def test_a_move_to_the_standby_has_one_notice(reason: str, verb: str) -> None:
     """Regression: the first advice was `fence --release`, which is refused then, and the missing primary was called a change."""
@@ -193,7 +201,7 @@ def test_a_move_to_the_standby_has_one_notice(reason: str, verb: str) -> None:
         Condition.of("Progressing", True, "Rollout", "0 computes"),
     )
     moved = seen(*effects, Condition.of("Streaming", False, reason), phase="Fenced")
-    access = Access(lambda verb: f"{verb} demo -n shop")
+    access = Access(Commands(PLUGIN, "demo", namespace="shop"))
 
     assert [it.command for it in summarize(replace(moved, access=access)).notices] == [verb]
     assert "fence --release" in shown(seen(*effects, phase="Fenced"))
@@ -262,11 +270,15 @@ def test_a_branch_on_kubernetes_has_its_service_and_survives_what_its_lakebase_d
     local = seen(origin=origin, backup=None, history=None)
     host, measured = local.status.but(survives=Survives.ZONE), Measured(lag_ms={"demo-2": 3400})
 
-    assert shown(replace(local, access=access_to("demo", "ns", ""), members=(), host=host, measured=measured)) == (
+    assert shown(
+        replace(
+            local, access=access_to(Commands(PLUGIN, "demo", namespace="ns")), members=(), host=host, measured=measured
+        )
+    ) == (
         "demo is healthy\n"
         "  connect     postgresql://app@demo-rw.ns:5432/app\n"
         "  read-only   postgresql://app@demo-ro.ns:5432/app\n"
-        "  password    `kubectl lakebase dsn demo` prints the address with its password\n"
+        "  password    `kubectl lakebase dsn demo -n ns` prints the address with its password\n"
         "  computes    demo-0 (primary), demo-1 (replica), demo-2 (replica, 3 s behind)\n"
         "  survives    the loss of a zone\n"
         "  branch of   shop as of today 09:00 UTC\n"

@@ -32,6 +32,9 @@ _DIR = option("--dir root", "D", _WHERE, type=_DIRECTORY, default=default_direct
 _DIR_IF_GIVEN = option("--dir root", "D", _WHERE, type=_DIRECTORY)
 _BRANCH = option("--branch", "NAME", "run the command on this branch instead of the lakebase")
 _NAMESPACE = option("-n --namespace", "NAMESPACE", "the lakebase's namespace (default: the kubeconfig's)")
+_CONTEXT = option("--context", "CONTEXT", "the kubeconfig's context (default: the current one)")
+# For commands that need no cluster: scripts give every command their context.
+_UNUSED_CONTEXT = option("--context", "CONTEXT", str(_CONTEXT.help), expose_value=False)
 _JSON = option("--json as_json", "", "print JSON")
 _BEFORE = option(
     "--before",
@@ -77,7 +80,7 @@ class _Platform:
         else:
             package, own = "kubernetes", "kubernetes.target:with_lakebase"
             # The name goes into a URL path, where `lakebase/demo` or an empty one would address another resource.
-            params = (Argument(["lakebase"], type=check_cluster_name), *params, _NAMESPACE)
+            params = (Argument(["lakebase"], type=check_cluster_name), *params, _NAMESPACE, _CONTEXT)
         functions = [own, package + function] if function[0] == "." else [f"{package}.target:with_target", function]
         return Verb(name, text, functions, params, **more)
 
@@ -162,11 +165,12 @@ def plugin() -> Program:
                 "--operator-image", "IMAGE", "the operator's own image, for poolers and proxies (default: the chart's)"
             ),
             _NAMESPACE,
+            _UNUSED_CONTEXT,
         ],
     )
     verbs = [*_everyday(on), *_data(on), _migrate(on), export, *_operations(on), _extension(on)]
     verbs += [report, render, _COMPLETION]
-    return Program(commands=verbs, params=[_NAMESPACE], help="Manages lakebases on Kubernetes.")
+    return Program(commands=verbs, params=[_NAMESPACE, _CONTEXT], help="Manages lakebases on Kubernetes.")
 
 
 def _local() -> list[click.Command]:
@@ -636,7 +640,9 @@ def _extension(on: _Platform) -> Program:
     if not on.is_local:
         # The list needs no cluster, but scripts give every command their namespace.
         namespace = option("-n --namespace", "NAMESPACE", str(_NAMESPACE.help), expose_value=False)
-        forms = [Verb("list", listing, ["kubernetes.extensions:list_extensions"], [major, _JSON, namespace])]
+        forms = [
+            Verb("list", listing, ["kubernetes.extensions:list_extensions"], [major, _JSON, namespace, _UNUSED_CONTEXT])
+        ]
         return Program("extension", forms, help="List extensions.", short_help="List extensions")
     anywhere = "local.directories:with_any"
     names = Argument(["names"], metavar="NAME...", nargs=-1, required=True)

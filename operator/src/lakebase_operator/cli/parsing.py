@@ -62,7 +62,7 @@ class Verb(click.Command):
 
     def invoke(self, ctx: click.Context) -> int | None:
         first, *others = map(load, self.functions)
-        # `-n` may stand before the verb, too.
+        # `-n` and `--context` may stand before the verb, too.
         inherited = {key: found for key, found in ctx.find_root().params.items() if ctx.params.get(key, "") is None}
         return first(*others, **ctx.params | inherited)
 
@@ -191,6 +191,6 @@ def _spelling(option: click.Option, typed: str) -> str:
 
 def _is_plugins(word: str, has_value: bool) -> bool:
     """Whether a word after `kubectl lakebase psql NAME` is the plugin's. `-n` alone and `-nAt` are psql's --no-readline."""
-    if word in ("-n", "--namespace", "--at", "--before"):
+    if word in ("-n", "--namespace", "--context", "--at", "--before"):
         return has_value
-    return bool(re.fullmatch("--superuser|(--namespace|-n|--at|--before)=.+|-n[a-z0-9-]+", word))
+    return bool(re.fullmatch("--superuser|(--namespace|-n|--context|--at|--before)=.+|-n[a-z0-9-]+", word))

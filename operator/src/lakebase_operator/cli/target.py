@@ -13,6 +13,7 @@ from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import STANDBY_PHASE
 from lakebase_operator.cli.views.branches import over
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.postgres.connection import Ask
@@ -135,16 +136,14 @@ class Target(Protocol):
     name: str
     host_name: str
     """The name of the lakebase, which differs from `name` for a branch."""
+    command: Commands
+    """Builds the command lines for this target: `command("status")` is `kubectl lakebase status demo -n shop`."""
     branches: Branches
     events: str
     """Where a person finds the operator's events."""
 
     def named(self, name: str) -> Target:
         """Returns the target for this one's lakebase, or for one of its branches."""
-        ...
-
-    def command(self, verb: str) -> str:
-        """Returns the command line for a verb on this target: `kubectl lakebase status demo` for `status`."""
         ...
 
     def check_running(self) -> None:

@@ -1,10 +1,11 @@
 """Everything that a summary is made from. The platforms fill it in; whatever they do not know stays empty."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.view_model import Member
 
 
@@ -30,8 +31,7 @@ class Measured:
 class Access:
     """How clients and commands reach a lakebase on its platform. Addresses are `host:port`."""
 
-    command: Callable[[str], str]
-    """Returns the command line of a verb for this lakebase or branch."""
+    command: Commands
     read_write: str = ""
     read_only: str = ""
     pooler: str = ""

@@ -165,7 +165,7 @@ class KubernetesBranches:
 
     def how_to_connect(self, name: str) -> str:
         where = f"Service {naming.read_write(name)}, login in Secret {naming.application(name)}"
-        return f"{where}; `{self._session.command('psql', name)}`"
+        return f"{where}; `{self._session.commands(name)('psql')}`"
 
 
 def host_of(branch: Object) -> str:

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
 
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.cli.kubernetes.kubectl import inside
+from lakebase_operator.cli.kubernetes.kubectl import inside, kubectl
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.history.servers import OLD_RELEASE, Json, Servers
@@ -47,7 +47,7 @@ async def _start_relay(namespace: str, pod: str) -> Process:
     words += ["lakebase", "history-relay", place.host, str(place.ports[Port.ADMIN])]
     words += [place.authority, place.certificate, place.key]
     return await asyncio.create_subprocess_exec(
-        "kubectl", *words, stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=_LINE_BYTES_MAX
+        *kubectl(words), stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=_LINE_BYTES_MAX
     )
 
 

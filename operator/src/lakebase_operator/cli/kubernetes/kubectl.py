@@ -9,6 +9,18 @@ from typing import NoReturn
 from lakebase_operator.user_messages import CommandFailed
 
 _REASON_CHARACTERS = 300
+# One for the process, so that no call, on any thread, goes to another cluster than the command's session.
+_context_option: list[str] = []
+
+
+def use_context(context: str | None) -> None:
+    """Chooses the kubeconfig's context for all later calls; None: the current one."""
+    _context_option[:] = [f"--context={context}"] if context else []
+
+
+def kubectl(arguments: Sequence[str]) -> list[str]:
+    """Returns the whole command for these arguments."""
+    return ["kubectl", *_context_option, *arguments]
 
 
 def inside(namespace: str, pod: str, role: str, *options: str) -> list[str]:
@@ -19,12 +31,12 @@ def inside(namespace: str, pod: str, role: str, *options: str) -> list[str]:
 def become(arguments: Sequence[str]) -> NoReturn:
     """Replaces this process with kubectl."""
     with _found():
-        os.execvp("kubectl", ["kubectl", *arguments])
+        os.execvp("kubectl", kubectl(arguments))
 
 
 def read(arguments: Sequence[str], seconds: float | None) -> str:
     """Returns kubectl's output. Raises: CommandFailed on a timeout, or with kubectl's error message."""
-    command = ["kubectl", *arguments]
+    command = kubectl(arguments)
     try:
         with _found():
             result = run(command, capture_output=True, stdin=DEVNULL, errors="replace", check=False, timeout=seconds)
@@ -39,12 +51,12 @@ def read(arguments: Sequence[str], seconds: float | None) -> str:
 def follow(arguments: Sequence[str]) -> None:
     """Runs kubectl with `--follow` on this terminal, ignoring its exit status."""
     with _found():
-        run(["kubectl", *arguments, "--follow"], check=False)
+        run(kubectl([*arguments, "--follow"]), check=False)
 
 
 def read_lines(arguments: Sequence[str]) -> Iterator[str]:
     """Returns the lines that kubectl prints, as they come; its errors go to the terminal. Raises: CommandFailed."""
-    with _found(), Popen(["kubectl", *arguments], stdout=PIPE, errors="replace") as process:
+    with _found(), Popen(kubectl(arguments), stdout=PIPE, errors="replace") as process:
         yield from process.stdout or ()
     if process.returncode != 0:
         raise CommandFailed(f"kubectl {arguments[0]} ended with status {process.returncode}")

@@ -5,7 +5,7 @@ from typing import cast
 
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.cli.foreground import run_in_foreground
-from lakebase_operator.cli.kubernetes.kubectl import become
+from lakebase_operator.cli.kubernetes.kubectl import become, kubectl
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget, superuser_psql
 from lakebase_operator.cli.verbs.undo.past import READ_ONLY, branch_for_psql
 from lakebase_operator.resources.kubernetes.site import PodSite
@@ -17,7 +17,7 @@ def psql(lakebase: KubernetesTarget, *, at: str | None, before: int | None, pass
         return become(_arguments(lakebase, passed_on))
     with branch_for_psql(lakebase, lakebase.session.person, at, before) as branch:
         past = KubernetesTarget(lakebase.session, branch.name)
-        return run_in_foreground(["kubectl", *_arguments(past, passed_on, f"PGOPTIONS={READ_ONLY}")])
+        return run_in_foreground(kubectl(_arguments(past, passed_on, f"PGOPTIONS={READ_ONLY}")))
 
 
 def _arguments(lakebase: KubernetesTarget, passed_on: tuple[str, ...], *variables: str) -> list[str]:

@@ -5,7 +5,9 @@ from collections.abc import Coroutine, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from lakebase_operator.cli.kubernetes.kubectl import use_context
 from lakebase_operator.cli.person import Person
+from lakebase_operator.command_lines import PLUGIN, Commands
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.kubeconfig import NoApiServer, find_access
 from lakebase_operator.resources.kubernetes.meta import Object
@@ -22,8 +24,8 @@ class Session:
     runner: asyncio.Runner
     person: Person
     namespace: str
-    namespace_option: str
-    """` -n NAMESPACE` if the person has named one: the commands that messages suggest need it, too."""
+    context: str
+    """The kubeconfig's context, if it has several."""
 
     def wait[Result](self, call: Coroutine[object, object, Result]) -> Result:
         """Runs a call to its end."""
@@ -33,31 +35,29 @@ class Session:
         """Returns an object of the namespace."""
         return self.wait(self.api.get(kind, self.namespace, name))
 
-    def command(self, verb: str, name: str) -> str:
-        """Returns the command line for a verb on a lakebase or a branch."""
-        return f"kubectl lakebase {verb} {name}{self.namespace_option}"
+    def commands(self, name: str) -> Commands:
+        """Returns the command lines for a lakebase or a branch."""
+        return Commands(PLUGIN, name, namespace=self.namespace, context=self.context)
 
 
 @contextmanager
-def connected(namespace: str | None) -> Generator[Session]:
+def connected(namespace: str | None, context: str | None = None) -> Generator[Session]:
     """Connects as the kubeconfig says. Raises: CommandFailed, also for a failed call within the block."""
 
     async def connect() -> Api:
         return Api(access)
 
     try:
-        access = find_access()
+        access = find_access(context)
+        use_context(context)
         with asyncio.Runner() as runner:
-            api, option = runner.run(connect()), f" -n {namespace}" if namespace else ""
+            api = runner.run(connect())
             try:
-                yield Session(api, runner, Person(_POLL_SECONDS), namespace or access.namespace, option)
+                yield Session(api, runner, Person(_POLL_SECONDS), namespace or access.namespace, access.context_name)
             finally:
                 runner.run(api.close())
     except (NoApiServer, ApiFailed) as error:
         is_silent = isinstance(error, ApiFailed) and error.status == 0
-        advice = (
-            ": check that the Kubernetes cluster shown by `kubectl config current-context` is running and reachable"
-            if is_silent
-            else ""
-        )
+        which = f"of the context {context}" if context else "shown by `kubectl config current-context`"
+        advice = f": check that the Kubernetes cluster {which} is running and reachable" if is_silent else ""
         raise CommandFailed(f"{error}{advice}") from error

@@ -61,7 +61,7 @@ def _situation(lakebase: KubernetesTarget, found: Object, measurements: Measurem
         lakebase.name,
         status,
         time.time_ns() // 1_000_000,
-        access_to(lakebase.name, lakebase.namespace, lakebase.session.namespace_option),
+        access_to(lakebase.command),
         spec,
         host,
         measured=measurements.latest(lakebase.name, status, take, wait=wait),

@@ -20,7 +20,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.kubernetes.branches import KubernetesBranches, host_of
 from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.history import page_servers
-from lakebase_operator.cli.kubernetes.kubectl import inside, read
+from lakebase_operator.cli.kubernetes.kubectl import inside, kubectl, read
 from lakebase_operator.cli.kubernetes.session import Session, connected
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.target import ComputeDisk, PageServerShell, Target, living, no_standby
@@ -59,17 +59,19 @@ _SQL_SECONDS = 120.0
 """Timeout per psql call; longer than the SQL of `orphans` waits for running transactions."""
 
 
-def with_target(verb: Callable[..., None], namespace: str | None, lakebase: str, **options: object) -> None:
+def with_target(
+    verb: Callable[..., None], namespace: str | None, lakebase: str, context: str | None = None, **options: object
+) -> None:
     """Runs a verb of `cli/verbs/`."""
-    with connected(namespace) as session:
+    with connected(namespace, context) as session:
         verb(KubernetesTarget(session, lakebase), session.person, **options)
 
 
 def with_lakebase(
-    verb: Callable[..., int | None], namespace: str | None, lakebase: str, **options: object
+    verb: Callable[..., int | None], namespace: str | None, lakebase: str, context: str | None = None, **options: object
 ) -> int | None:
     """Runs a verb of this package; returns its exit status."""
-    with connected(namespace) as session:
+    with connected(namespace, context) as session:
         return verb(KubernetesTarget(session, lakebase), **options)
 
 
@@ -90,7 +92,8 @@ class KubernetesTarget(Target):
         self.kind = BRANCH if self.is_branch else LAKEBASE
         self.host_name = host_of(self.find()) if self.is_branch else name
         self.branches = KubernetesBranches(session)
-        self.events = f"`kubectl describe {self.kind.lower()} {name}{session.namespace_option}`"
+        self.command = session.commands(self.host_name).of_branch(name if self.is_branch else "")
+        self.events = f"`{self.command.kubectl('describe', self.kind.lower(), name)}`"
 
     @property
     def selector(self) -> str:
@@ -135,9 +138,6 @@ class KubernetesTarget(Target):
 
     def named(self, name: str) -> Target:
         return self if name == self.name else KubernetesTarget(self.session, name)
-
-    def command(self, verb: str) -> str:
-        return self.session.command(verb, self.name)
 
     def check_running(self) -> None:
         """The user may have no right to see the operator, so verbs find out by its silence."""
@@ -230,7 +230,7 @@ class KubernetesTarget(Target):
         from lakebase_operator.cli.keep_awake import kept_awake
 
         status, port = self.wake(), PORTS[Port.POSTGRES]
-        prefix = ["kubectl", *inside(self.namespace, status.primary, Role.COMPUTE, "--stdin")]
+        prefix = kubectl(inside(self.namespace, status.primary, Role.COMPUTE, "--stdin"))
         major, address = status.postgres_major, f"{naming.read_write(self.name)}.{self.namespace}.svc:{port}"
         bin_dir = PodSite.postgres_bin_dir(major)
         reader = wal_reader("lakebase", PodSite(""), status)
@@ -287,12 +287,12 @@ class KubernetesTarget(Target):
 
     def page_server_shell(self) -> PageServerShell:
         pod = naming.page_server(self.name, self.read_status().shards[0].shard)
-        prefix = ["kubectl", *inside(self.namespace, pod, Role.PAGE_SERVER, "--stdin")]
+        prefix = kubectl(inside(self.namespace, pod, Role.PAGE_SERVER, "--stdin"))
         service, url = naming.read_write(self.name), self.declared_spec().object_storage.url
         return PageServerShell(prefix, None, f"{POSTGRES_BIN}/psql", "lakebase", service, PORTS[Port.POSTGRES], url)
 
     def compute_disk(self, name: str) -> ComputeDisk:
-        return ComputeDisk(["kubectl", *inside(self.namespace, name, Role.COMPUTE)], DATA)
+        return ComputeDisk(kubectl(inside(self.namespace, name, Role.COMPUTE)), DATA)
 
     def read_metrics(self, member: str) -> str:
         return read(metrics_call(self.namespace, member), _METRICS_SECONDS)

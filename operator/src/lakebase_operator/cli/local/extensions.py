@@ -12,7 +12,7 @@ from lakebase_operator.cli.extension_names import known, packages_to_add
 from lakebase_operator.cli.local.directories import existing
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.views.extensions import print_extensions
-from lakebase_operator.platform.local import invocation, procfs
+from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.added_extensions import AddedExtensions
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import Engine, NotReady, find_engine, find_postgres
@@ -66,7 +66,7 @@ def list_extensions(directory: Directory, *, major: int | None, as_json: bool) -
     states = {each.package: ("installed", "") for each in known(engine.major).values() if each.name in installed}
     packages = added.packages(engine.major)
     states |= {name: ("added", version_of(packages[name])) for name in PACKAGES[engine.major] if name in packages}
-    advice = f"`{invocation.command()} extension add NAME` fetches one."
+    advice = f"`{directory.command('extension add', 'NAME')}` fetches one."
     print_extensions(engine.major, states, advice, as_json=as_json)
 
 

@@ -32,7 +32,7 @@ def list_lakebases(*, as_json: bool) -> None:
         print(json.dumps([asdict(it) for it in entries], indent=2))
         return
     if not entries:
-        print(f"you have no lakebase on this machine: `{invocation.command()} up` creates one")
+        print(f"you have no lakebase on this machine: `{invocation.commands()('up')}` creates one")
         return
     rows = [_HEADINGS, *map(_row, entries)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]

@@ -8,13 +8,12 @@ import json
 import socket
 import sys
 from dataclasses import asdict, dataclass
+from typing import Any
 
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.proxy.sockets import pinned
 
-VERB = "\0"
-"""Stands for the verb in `Question.command`. No path has this character."""
 ANSWER_SECONDS = 6.0
 """Members have 3 s for their figures, and 1.5 s for their reports."""
 # The operator greets at once, so that a frozen one costs only this.
@@ -29,7 +28,8 @@ class Question:
     branch: str
     as_json: bool
     width: int | None
-    command: str
+    commands: dict[str, Any]
+    """The fields of `Commands`."""
     up: str
 
 
@@ -50,7 +50,7 @@ def status(directory: Directory, *, as_json: bool, watch: bool, verbose: bool) -
 
         console = Console(highlight=False)
     width = None if console is None else console.width
-    question = Question(directory.branch, as_json, width, directory.command(VERB), directory.up.strip("`"))
+    question = Question(directory.branch, as_json, width, asdict(directory.command), directory.up.strip("`"))
     answer = None if watch or verbose else _ask(directory, question)
     if answer is None:
         from lakebase_operator.cli.local.status_observed import print_status

@@ -8,10 +8,10 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from dataclasses import asdict, replace
-from functools import partial
 from pathlib import Path
 
-from lakebase_operator.cli.local.status import ANSWER_SECONDS, VERB, Answer, Question
+from lakebase_operator.cli.local.status import ANSWER_SECONDS, Answer, Question
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.state_files import present_status
@@ -68,7 +68,7 @@ class StatusServer:
             return Answer(json_of(present_status(directory)), [], 0)
         if (found := await self._observe(question.branch)) is None:
             return None
-        access = replace(found.access, command=partial(question.command.replace, VERB), up=question.up)
+        access = replace(found.access, command=Commands(**question.commands), up=question.up)
         summary = local_summary(directory, replace(found, access=access))
         text = summary_text(summary, question.width)
         styles = [(span.start, span.end, str(span.style)) for span in text.spans]

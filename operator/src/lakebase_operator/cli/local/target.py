@@ -78,14 +78,12 @@ class LocalTarget(Target):
         self._directory = directory
         self.host_name = directory.settings().name
         self.name = directory.branch or self.host_name
+        self.command = directory.command
         self.branches = LocalBranches(directory.host)
         self.events = str(directory.events)
 
     def named(self, name: str) -> Target:
         return LocalTarget(self._directory.host if name == self.host_name else self._directory.of_branch(name))
-
-    def command(self, verb: str) -> str:
-        return self._directory.command(verb)
 
     def check_running(self) -> None:
         if running_supervisor(self._directory.supervisor) is None:

@@ -42,7 +42,6 @@ def print_how_to_connect(directory: Directory) -> None:
         release = f"no client can write until `{directory.command(verb)}`"
         print(f"  fenced: {status.sealed_text if status.sealed_by else release}")
         return
-    option = invocation.dir_option(directory.root)
     without_primary = "waking up" if status.is_waking else "asleep until a client connects"
     is_served = status.primary and not status.is_asleep
     print(f"  available: {f'{status.primary} is primary' if is_served else without_primary}")
@@ -53,9 +52,9 @@ def print_how_to_connect(directory: Directory) -> None:
         print(f"  {status.maintenance.waiting_text}")
     if status.holds("Paused"):
         print("  paused: changes to the manifest are not applied until you set spec.paused to false")
-    print(f"  lakebase psql{option}" if invocation.is_short() else f'  psql "$(lakebase-operator local dsn{option})"')
+    print(f"  {directory.command('psql')}" if invocation.is_short() else f'  psql "$({directory.command("dsn")})"')
     if status.holds("Pooler"):
-        print(f"  through the pooler: {invocation.command()} dsn --pooler{option}")
+        print(f"  through the pooler: {directory.command('dsn --pooler')}")
     port = directory.ports.all().get(READ_WRITE)
     if port is not None and (refused := Passwords(directory.secrets).refused(port, directory.settings().engine.psql)):
         print(f"  {refused}")

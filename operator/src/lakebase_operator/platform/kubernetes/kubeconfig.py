@@ -1,4 +1,4 @@
-"""Finds the API server and the credentials for it: from a kubeconfig's current context, else from the pod's service account.
+"""Finds the API server and the credentials for it: from a context of a kubeconfig, else from the pod's service account.
 
 The official client handles in-cluster configuration, TLS and proxies. Its kubeconfig reader is not used: it ignores `as`, reads a
 `tokenFile` only once, continues anonymously when a login fails, and leaves private keys on disk when the plugin execs kubectl.
@@ -57,6 +57,8 @@ class Access:
         configuration.disable_strict_ssl_verification = True
         self.configuration = configuration
         self.namespace = namespace
+        self.context_name = ""
+        """The kubeconfig's context, if it has several."""
         self.context: ssl.SSLContext = RESTClientObject(configuration).ssl_context
         self._impersonation = impersonation
 
@@ -91,10 +93,10 @@ class Access:
         return response
 
 
-def find_access() -> Access:
+def find_access(context: str | None = None) -> Access:
     """Returns how to reach the API server: the same one, as the same user, as kubectl.
 
-    Raises: NoApiServer.
+    context: by default the current one. Raises: NoApiServer.
     """
     listed = os.environ.get("KUBECONFIG")
     named = listed or str(Path(os.environ.get("HOME", "/")) / ".kube" / "config")
@@ -105,8 +107,8 @@ def find_access() -> Access:
         files = []
     try:
         if files:
-            return _from_kubeconfig(files)
-        if os.environ.get("KUBERNETES_SERVICE_HOST") and is_present(_ACCOUNT / "token"):
+            return _from_kubeconfig(files, context)
+        if not context and os.environ.get("KUBERNETES_SERVICE_HOST") and is_present(_ACCOUNT / "token"):
             configuration = Configuration()
             loader = InClusterConfigLoader(_ACCOUNT / "token", _ACCOUNT / "ca.crt")
             loader.load_and_set(configuration)  # pyright: ignore[reportUnknownMemberType]  # The client library is untyped here.
@@ -130,7 +132,7 @@ def _names(files: list[Path]) -> str:
     return " and ".join(str(file) for file in files)
 
 
-def _from_kubeconfig(files: list[Path]) -> Access:
+def _from_kubeconfig(files: list[Path], context: str | None) -> Access:
     contents = [(file, cast("dict[str, object]", yaml.safe_load(file.read_text()) or {})) for file in files]
 
     def named(kind: str, name: object) -> tuple[dict[str, object], Path]:
@@ -141,7 +143,7 @@ def _from_kubeconfig(files: list[Path]) -> Access:
                     return cast("dict[str, object]", entry[kind]), file
         raise NoApiServer(f"{_names(files)} has no {kind} {name}: `kubectl config view` shows what it has")
 
-    chosen = next((content["current-context"] for _, content in contents if content.get("current-context")), None)
+    chosen = context or next((it["current-context"] for _, it in contents if it.get("current-context")), None)
     if chosen is None:
         # `kind delete cluster` leaves a kubeconfig without a current context.
         raise NoApiServer(f"{_names(files)} names no cluster to use: choose one with `kubectl config use-context NAME`")
@@ -160,6 +162,8 @@ def _from_kubeconfig(files: list[Path]) -> Access:
         proxy=proxy or proxy_for(str(cluster["server"])),
     )
     access = Access(configuration, str(current.get("namespace", "default")), _impersonation(user, user_file))
+    if sum(len(cast("list[object]", content.get("contexts") or [])) for _, content in contents) > 1:
+        access.context_name = str(chosen)
     certificate, key = _data(user, "client-certificate", user_file), _data(user, "client-key", user_file)
     if certificate and key:
         _load_client_certificate(access.context, certificate, key)

@@ -57,7 +57,7 @@ def settle(directory: Directory, *, port: int | None, original_is_gone: bool) ->
 
 def recovery_advice(directory: Directory, end_of_log: str) -> str:
     """Returns the commands that recover a lakebase's data from its history, after another lakebase wrote to its objects."""
-    stop = f"{invocation.command()} down --dir {quote(str(directory.root))}"
+    stop = directory.command.anywhere("down")
     return f"`{stop}`, then {_export(directory, directory.settings().object_storage_url, f' --at {end_of_log}')}"
 
 
@@ -125,7 +125,7 @@ def _check_stopped(directory: Directory, before: Path) -> None:
         here, there = quote(str(directory.root)), quote(str(before))
         raise NotReady(
             f"{directory.root} was moved while its lakebase ran, whose processes know it as {before}: stop it there first, "
-            f"with `mv {here} {there}` and `{invocation.command()} down --dir {there}`"
+            f"with `mv {here} {there}` and `{invocation.commands(before).anywhere('down')}`"
         )
 
 
@@ -159,7 +159,7 @@ def _copy_objects(directory: Directory, source: Path) -> None:
     if running_supervisor(home.supervisor) is not None or left_behind(home.supervisor):
         raise NotReady(
             f"{directory.root} has its pages in {source.parent}, and takes them along as soon as nothing runs there: "
-            f"`{invocation.command()} down --dir {quote(str(home.root))}`"
+            f"`{home.command.anywhere('down')}`"
         )
     fresh, objects = directory.root / "objects.new", directory.root / "objects"
     remove(fresh)

@@ -30,9 +30,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
-from shlex import quote
 from typing import TYPE_CHECKING
 
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.file_presence import is_present
 from lakebase_operator.listening import bound_socket
 from lakebase_operator.naming import MEMBER_ENDS, compute, pooler
@@ -181,10 +181,10 @@ class Directory:
         """Returns the port of the endpoint READ_WRITE or READ_ONLY. Raises: NotReady if it is new, and no port is free."""
         return self.ports.choose([self.endpoint_name(which)])[0]
 
-    def command(self, verb: str) -> str:
-        """Returns the command line of a verb for this lakebase or branch, for messages."""
-        branch = f" --branch {self.branch}" if self.branch else ""
-        return f"{invocation.command()} {verb}{branch}{invocation.dir_option(self.root)}"
+    @property
+    def command(self) -> Commands:
+        """Builds the command lines for this lakebase or branch, for messages."""
+        return invocation.commands(self.root).of_branch(self.branch)
 
     @property
     def exists(self) -> bool:
@@ -196,7 +196,7 @@ class Directory:
         """The `up` command for this directory, for messages. Without `--dir` it would create another lakebase."""
         # A user of `lakebase up` may have no file, and needs one only if the stored manifest is lost.
         needs_file = not invocation.is_short() or (self.exists and not is_present(self.manifest_file))
-        return f"`{invocation.command()} up{' -f FILE' if needs_file else ''} --dir {quote(str(self.root))}`"
+        return f"`{self.command.anywhere('up -f FILE' if needs_file else 'up')}`"
 
     @property
     def status_command(self) -> str:

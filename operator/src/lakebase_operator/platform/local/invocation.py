@@ -7,7 +7,8 @@ import os
 from contextlib import suppress
 from contextvars import ContextVar
 from pathlib import Path
-from shlex import quote
+
+from lakebase_operator.command_lines import LOCAL, Commands
 
 FROM_PYTHON = ContextVar("from_python", default=False)
 """Set during a call of the Python API, whose user has typed no command, and knows `lakebase VERB` from the manual."""
@@ -23,15 +24,11 @@ def program() -> str:
     return "lakebase" if is_short() else "lakebase-operator"
 
 
-def dir_option(root: Path) -> str:
-    """Returns ` --dir ROOT`; nothing for the directory that commands take by default."""
+def commands(root: Path | None = None) -> Commands:
+    """Returns the command lines for the lakebase in a directory; without one, for none in particular."""
+    is_default = False
     # The working directory may have been deleted.
     with suppress(FileNotFoundError):
-        if root == Path(".lakebase").resolve():
-            return ""
-    return f" --dir {quote(str(root))}"
-
-
-def command() -> str:
-    """Returns the words before a verb."""
-    return "lakebase" if is_short() else "lakebase-operator local"
+        is_default = root == Path(".lakebase").resolve()
+    words = LOCAL if is_short() else "lakebase-operator local"
+    return Commands(words, directory=str(root or ""), is_default_directory=is_default)

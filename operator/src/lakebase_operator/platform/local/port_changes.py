@@ -7,7 +7,6 @@ applications' settings, so they move only when the user asks.
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
-from shlex import quote
 
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.branch_homes import all_branches
@@ -94,7 +93,7 @@ def _refusal(directory: Directory, taken: Mapping[str, int]) -> str:
     text = ", ".join(f"{number} ({what})" for what, number in taken.items())
     move = f"or give this lakebase's clients other ports with `{directory.command('up --move-ports')}`"
     if (holder := _holder_of(set(taken.values()))) is not None:
-        stop = f"{invocation.command()} down --dir {quote(str(holder))}"
+        stop = invocation.commands(Path(holder)).anywhere("down")
         return f"the lakebase in {holder} is running and uses the same port {text}: stop it first (`{stop}`), {move}"
     return f"another program on {directory.loopback} uses port {text}. Stop that program, {move}"
 
