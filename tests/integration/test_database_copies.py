@@ -62,7 +62,7 @@ def test_a_database_copy_may_exceed_the_memory_of_a_page_server() -> None:
                 second.execute("update t set i = -i where i <= 100")
             expected = _rows(writer, "second")
             assert expected[0] == 3300
-            cluster.wait_ingested(max(cluster.positions("commit_lsn")))
+            cluster.wait_ingested(cluster.wait_caught_up())
             waiting = _copied_blocks(cluster)
             assert waiting * 8192 > 2 * 40 * _MIB, "the copies were written without object storage"
             writer.process.kill()

@@ -86,7 +86,7 @@ def test_pages_get_an_image_only_when_they_are_read() -> None:
             connection.execute("create table t (note char(120))")
             for _ in range(5):
                 connection.execute("insert into t select '' from generate_series(1, 12000)")
-                cluster.wait_ingested(max(cluster.positions("commit_lsn")))
+                cluster.wait_ingested(cluster.wait_caught_up())
                 page_server.flush_layers()
             wait_for("the merge of level 0", lambda: layers("level0") == 0)
             images = layers("image")
