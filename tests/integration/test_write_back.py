@@ -2,13 +2,15 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from lakebase_testing import procfs
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
+from lakebase_testing.faults import FailingDisk, sized_volume
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, give_to_postgres, number, run_as_postgres, value
 from lakebase_testing.replicas import followed
@@ -92,12 +94,23 @@ def count_messages(connection: Connection, start: int) -> int:
 
 
 def bytes_for_the_disk(compute: Writer) -> int:
-    """The bytes that the agent and PostgreSQL have made dirty, without those that were discarded before they were written."""
-    found = 0
-    for pid in (compute.process.pid, *compute.postgres_pids()):
-        counts = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
-        found += int(counts["write_bytes"]) - int(counts["cancelled_write_bytes"])
-    return found
+    """The bytes that the agent and PostgreSQL have made dirty, without those that were discarded before they were written.
+
+    The counts of a backend that has ended go to the postmaster when that reaps it. So they are read between two equal lists of
+    processes, with those that are not reaped yet.
+    """
+
+    def counts() -> list[dict[str, str]] | None:
+        pids = procfs.descendants(compute.process.pid)
+        try:
+            texts = [Path(f"/proc/{pid}/io").read_text() for pid in (compute.process.pid, *pids)]
+        except FileNotFoundError, ProcessLookupError, PermissionError:
+            return None
+        is_stable = pids == procfs.descendants(compute.process.pid)
+        return [dict(line.split(": ") for line in text.splitlines()) for text in texts] if is_stable else None
+
+    processes = wait_for("a moment in which no process ends", counts)
+    return sum(int(one["write_bytes"]) - int(one["cancelled_write_bytes"]) for one in processes)
 
 
 @pytest.mark.promise("WAL that a compute has dropped is read as it was written, or the read fails")
@@ -154,29 +167,33 @@ def test_a_wal_sender_gets_what_was_dropped_before_a_promotion(shared: SharedClu
 def test_a_load_leaves_neither_its_wal_nor_its_pages_to_the_kernel(shared: SharedCluster) -> None:
     """A load has 48 MB, and its WAL as much. The first segment of a start stays, and the last one may.
 
-    Each agent on this disk calls `syncfs` once a minute, which writes the WAL before it is dropped. So the load has five tries.
+    The compute has its own file system: each agent calls `syncfs` once a minute, which writes the WAL of its neighbours, too.
     """
-    with shared.turn() as cluster:
-        primary = shared.cold_start()
+    if reason := FailingDisk.unavailable():
+        pytest.skip(reason)
+    with shared.turn() as cluster, ExitStack() as stack:
+        cluster.end_computes()
+        primary = cluster.new_writer(_SETTINGS)
+        primary.data.mkdir()
+        stack.enter_context(sized_volume(primary.data, 2048))
+        give_to_postgres(primary.data)
+        primary.start()
+        stack.callback(primary.process.kill)
+        cluster.grant(primary)
+        primary.wait_running()
         with primary.connect() as connection:
             connection.execute("create table loaded (line text); select pg_switch_wal()")
             dropped_segment(cluster, primary)
+            before = bytes_for_the_disk(primary)
 
-            def load_spares_the_disk() -> bool:
-                before = bytes_for_the_disk(primary)
-                connection.execute("insert into loaded select repeat('x', 1900) from generate_series(1, 4 * 6000)")
-                file = file_of(cluster, primary, dropped_segment(cluster, primary))
-                wait_for(
-                    "disk space for the segment's next use",
-                    lambda: file.stat().st_blocks * 512 >= cluster.segment_bytes,
-                )
-                wait_for("written pages", lambda: primary.figure("written_behind_bytes_total") >= 36 * _MIB)
-                try:
-                    return wait_for("dropped WAL", lambda: bytes_for_the_disk(primary) - before < 68 * _MIB, 15)
-                except AssertionError:
-                    return False
+            connection.execute("insert into loaded select repeat('x', 1900) from generate_series(1, 4 * 6000)")
+            file = file_of(cluster, primary, dropped_segment(cluster, primary))
 
-            assert any(load_spares_the_disk() for _ in range(5)), "the disk got more than the pages and one segment"
+            wait_for(
+                "disk space for the segment's next use", lambda: file.stat().st_blocks * 512 >= cluster.segment_bytes
+            )
+            wait_for("written pages", lambda: primary.figure("written_behind_bytes_total") >= 36 * _MIB)
+            wait_for("dropped WAL", lambda: bytes_for_the_disk(primary) - before < 68 * _MIB)
 
 
 def test_wal_stays_while_a_safekeeper_lacks_it(shared: SharedCluster) -> None:
