@@ -32,6 +32,9 @@ pub const DIRECTORIES: [&str; 23] = [
 pub const VERSION_FILE: &str = "PG_VERSION";
 pub const CONTROL_FILE: &str = "global/pg_control";
 
+/// Files that users change with an editor or by `ALTER SYSTEM`.
+pub const CONFIGURATION_FILES: [&str; 4] = ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"];
+
 /// Top-level files that would change how the server starts, or that belong to one run of it.
 const REFUSED: [&str; 7] = [
     "backup_label",

@@ -29,9 +29,10 @@ mod transaction_ids;
 
 pub use checkpoint_record::{CheckpointRecord, CheckpointRecordError, LastCheckpoint};
 pub use free_space_files::{FreeSpaceFile, FreeSpaceFiles, MAP_BYTES_MAX, MapPart};
+pub use layout::CONFIGURATION_FILES;
 pub use plan::{Contents, Plan, PlanError, SmallFile, Source, files_outside_wal, plan};
 pub use relations::{RelationError, RelationFile, RelationPages};
-pub use replica::{ReplicaSource, plan_replica};
+pub use replica::{ReplicaSource, is_taken_newest, plan_replica};
 pub use slots::{Slots, WalLayout};
 pub use slru_files::{SlruError, SlruFile, slru_pages_of_start};
 pub use statistics::{STATISTICS_FILES, StatisticsFile};

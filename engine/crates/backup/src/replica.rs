@@ -6,13 +6,16 @@
 
 use alloc::{string::String, vec::Vec};
 
-use layers::Key;
+use layers::{Key, KeyKind, Metadata};
 use pgformat::{ControlFile, DatabaseState};
 use pgtypes::{Lsn, PgTimeline};
+use shard::Advisory;
 use wal::{Fork, RelFileLocator};
 
 use crate::{
     checkpoint_record::CheckpointRecord,
+    free_space_files::MapPart,
+    layout::CONFIGURATION_FILES,
     plan::{Contents, PlanError, SmallFile, contents, control_template, listing_of},
     relations::Unlogged,
 };
@@ -32,6 +35,16 @@ pub struct ReplicaSource<'a> {
     pub histories: &'a [(PgTimeline, Vec<u8>)],
     /// Current time for `pg_control`, in seconds since 1970.
     pub time: i64,
+}
+
+/// Whether a standby starts with the newest version of this metadata value, and not with that as of R. No WAL brings it up to date.
+///
+/// Free-space maps as of R lack the VACUUMs since the checkpoint before. A setting that needs a start would come too late when the
+/// standby becomes the primary.
+pub fn is_taken_newest((key, value): &(Key, Vec<u8>)) -> bool {
+    matches!(key.kind(), Ok(KeyKind::Metadata(Metadata::Advisory(_))))
+        && Advisory::name_in(value)
+            .is_ok_and(|name| CONFIGURATION_FILES.contains(&name) || MapPart::named(name).is_some())
 }
 
 /// Plans a standby's PGDATA. Write it in this order: directories, files, relations, and `pg_control` last.

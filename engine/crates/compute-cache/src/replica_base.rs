@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use backup::{CheckpointRecord, CheckpointRecordError, Contents, LastCheckpoint, MapPart, PlanError, RelationPages};
+use backup::{
+    CheckpointRecord, CheckpointRecordError, Contents, LastCheckpoint, PlanError, RelationPages, is_taken_newest,
+};
 use compute_proposer::{Greeting, TailError, fetch_tail};
 use driver::now;
 use futures_util::{TryFutureExt, future::try_join3};
@@ -27,7 +29,7 @@ pub struct ReplicaBase {
     pub checkpoint: CheckpointRecord,
     /// The lengths of all forks of all relations.
     pub lengths: ForkLengths,
-    /// All values that are not pages of relations. The free-space maps among them are the newest ones.
+    /// All values that are not pages of relations. Free-space maps and configuration files are the newest ones.
     pub metadata: Metadata,
     pub init_forks: InitForks,
 }
@@ -102,8 +104,7 @@ pub async fn replica_base(
 ) -> Result<ReplicaBase, ReplicaBaseError> {
     let newest = client.metadata_without_slrus(NEWEST, now().after(BASE_BACKUP_LIMIT)).await?;
     let deadline = now().after(BASE_BACKUP_LIMIT);
-    let is_free_space_map = |value: &_| MapPart::of_value(value).is_some();
-    let (newest_maps, newest): (Vec<_>, Vec<_>) = newest.values.into_iter().partition(is_free_space_map);
+    let (newest_files, newest): (Vec<_>, Vec<_>) = newest.values.into_iter().partition(is_taken_newest);
     let place = LastCheckpoint::of(newest)?;
     // An import ends with a clean stop. Its checkpoint record lies before the log, and before everything that shards have.
     client.take_lease(place.redo, LEASE_SECONDS, deadline).await.map_err(|error| match error.cause {
@@ -114,10 +115,8 @@ pub async fn replica_base(
     let metadata = start_metadata(client, place.redo, deadline).map_err(ReplicaBaseError::from);
     let record = fetch_tail(safekeepers, greeting, place.bytes_begin(), place.end).map_err(ReplicaBaseError::from);
     let (lengths, mut metadata, record) = try_join3(lengths, metadata, record).await?;
-    // Maps are uploaded after the checkpoint that wrote them. Those as of its redo position lack the VACUUMs since the checkpoint
-    // before, which the replica does not replay.
-    metadata.values.retain(|value| !is_free_space_map(value));
-    metadata.values.extend(newest_maps);
+    metadata.values.retain(|value| !is_taken_newest(value));
+    metadata.values.extend(newest_files);
     let init_forks = InitForks::fetch(client, &lengths, place.redo).await?;
     Ok(ReplicaBase { checkpoint: place.read(&record)?, lengths, metadata, init_forks })
 }
