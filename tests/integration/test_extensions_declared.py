@@ -192,4 +192,4 @@ def test_a_running_lakebase_gets_extensions_as_documented() -> None:
         refused = lakebase.wait_status("the reason", lambda it: it.reason("SettingsRefused")).reason("SettingsRefused")
         assert "no_such_library" in str(refused)
         with as_superuser(lakebase) as connection:
-            assert value(connection, "show shared_preload_libraries") == ""
+            assert value(connection, "show shared_preload_libraries") == "pg_stat_statements,pgaudit"

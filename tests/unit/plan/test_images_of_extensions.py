@@ -53,7 +53,7 @@ def test_lakebase_stays_awake_until_the_primary_has_the_image() -> None:
 
 
 def test_library_is_loaded_only_while_its_untried_image_is_in_the_pods() -> None:
-    """The platform leaves such an image out if no primary can start with it. PostgreSQL would then load no library at all."""
+    """The platform leaves such an image out if no primary can start with it. PostgreSQL would then lack a library of its list."""
     declared = cluster(databases=[{"name": "shop", "owner": "app", "extensions": [{"name": "timescaledb"}]}])
     observed, images = look(ready()), {"timescaledb": ""}
 

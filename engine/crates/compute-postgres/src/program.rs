@@ -66,13 +66,23 @@ pub fn refusal_reason(program: &Path, settings: &BTreeMap<String, String>) -> io
 /// A library that PostgreSQL should load but cannot find. Libraries for sessions are not checked at the start; if one is missing,
 /// no client can log in. `None` as well if PostgreSQL may look for libraries in other directories than usual.
 pub fn missing_library(program: &Path, pgdata: &Path, settings: &BTreeMap<String, String>) -> Option<String> {
+    remove_missing_libraries(program, pgdata, &mut settings.clone()).into_values().flatten().next()
+}
+
+/// Takes each [`missing_library`] out of its list, so that PostgreSQL loads the others. Returns them by the name of the list.
+pub fn remove_missing_libraries(
+    program: &Path,
+    pgdata: &Path,
+    settings: &mut BTreeMap<String, String>,
+) -> BTreeMap<&'static str, Vec<String>> {
+    let mut removed = BTreeMap::new();
     // PostgreSQL follows links, too. In a pod, one leads to the installation with further extensions.
     let program = fs::canonicalize(program).unwrap_or_else(|_| program.to_owned());
-    let directory = program.parent()?.parent()?.join("lib");
+    let Some(directory) = program.ancestors().nth(2).map(|root| root.join("lib")) else { return removed };
     let is_set =
         settings.contains_key("dynamic_library_path") || FILES.iter().any(|file| sets_path(&pgdata.join(file)));
     if is_set || !directory.join("plpgsql.so").exists() {
-        return None;
+        return removed;
     }
     let exists = |below: &str, name: &str| {
         let path = match name.strip_prefix("$libdir/") {
@@ -81,15 +91,22 @@ pub fn missing_library(program: &Path, pgdata: &Path, settings: &BTreeMap<String
         };
         path.exists() || path.with_added_extension("so").exists()
     };
-    let named = |setting: &str, below: &str| {
-        let names = settings.get(setting).map_or("", String::as_str).split(',');
-        let mut names = names.map(|name| name.trim_matches(|c: char| c == '"' || c.is_ascii_whitespace()));
-        names.find(|name| !name.is_empty() && !exists(below, name)).map(str::to_owned)
-    };
-    named("shared_preload_libraries", "")
-        .or_else(|| named("session_preload_libraries", ""))
-        .or_else(|| named("local_preload_libraries", "plugins"))
+    for (setting, below) in LIBRARY_LISTS {
+        let Some(list) = settings.get_mut(setting) else { continue };
+        let name = |entry: &str| entry.trim_matches(|c: char| c == '"' || c.is_ascii_whitespace()).to_owned();
+        let entries = list.split(',').filter(|entry| !name(entry).is_empty());
+        let (found, missing): (Vec<_>, Vec<_>) = entries.partition(|entry| exists(below, &name(entry)));
+        if !missing.is_empty() {
+            removed.insert(setting, missing.into_iter().map(name).collect());
+            *list = found.join(",").trim().to_owned();
+        }
+    }
+    removed
 }
+
+/// The settings that list libraries, each with its directory below `$libdir`.
+const LIBRARY_LISTS: [(&str, &str); 3] =
+    [("shared_preload_libraries", ""), ("session_preload_libraries", ""), ("local_preload_libraries", "plugins")];
 
 /// Configuration files of PGDATA: the one that came with the database, and that of `ALTER SYSTEM`.
 const FILES: [&str; 2] = ["postgresql.conf", "postgresql.auto.conf"];
@@ -182,6 +199,10 @@ mod tests {
         ] {
             assert_eq!(expected, missing(name, value).as_deref(), "{name} = {value}");
         }
+        let list = "shared_preload_libraries";
+        let mut settings = BTreeMap::from([(list.to_owned(), "a, auto_explain,b,\"plpgsql\"".to_owned())]);
+        let removed = remove_missing_libraries(&root.join("bin/postgres"), &root, &mut settings);
+        assert_eq!(("a b", "auto_explain,\"plpgsql\""), (&*removed[list].join(" "), &*settings[list]));
         for directory in ["bin", "other/bin"] {
             fs::create_dir_all(root.join(directory)).unwrap();
         }

@@ -123,17 +123,14 @@ impl Agent {
         let config = &self.settings.config.postgres;
         if config.reloadable != self.followed.asked {
             let executable = config.bin_dir.join("postgres");
-            let given: Vec<_> = config.reloadable.clone().into_iter().collect();
+            let mut given = config.reloadable.clone();
             let mut checked = CheckedSettings::default();
-            let pgdata = self.data_dir.pgdata();
-            checked.add(&given, &|some: &BTreeMap<String, String>| match program::missing_library(
-                &executable,
-                &pgdata,
-                some,
-            ) {
-                Some(library) => Ok(Some(format!("there is no library {library:?}"))),
-                None => program::refusal_reason(&executable, some),
-            })?;
+            for (name, missing) in program::remove_missing_libraries(&executable, &self.data_dir.pgdata(), &mut given) {
+                let missing: Vec<_> = missing.iter().map(|library| format!("{library:?}")).collect();
+                let why = format!("there is no library {}, so only the others are loaded", missing.join(" or "));
+                checked.refused.insert(name.to_owned(), why);
+            }
+            checked.add(&Vec::from_iter(given), &|some| program::refusal_reason(&executable, some))?;
             for (name, why) in &checked.refused {
                 tracing::warn!(name, why, "PostgreSQL does not accept a setting, and runs without it");
             }
