@@ -11,6 +11,7 @@ from contextlib import closing
 from dataclasses import replace
 from typing import cast
 
+import psycopg
 import pytest
 
 from lakebase_testing import procfs
@@ -158,8 +159,6 @@ def test_a_setting_survives_when_compute_and_page_servers_die_together(disk: boo
         for number_of_change in range(1, 4):
             with writer.connect() as connection:
                 connection.execute(f"alter system set work_mem = '{number_of_change}0MB'".encode())
-            name, least = "configuration_files_kept_total", number_of_change
-            wait_for("the change to be kept", lambda name=name, least=least: writer.figure(name) >= least)
 
         for page_server in cluster.page_servers:
             page_server.kill()
@@ -170,6 +169,78 @@ def test_a_setting_survives_when_compute_and_page_servers_die_together(disk: boo
 
         with writer.connect() as connection:
             assert value(connection, "show work_mem") == "30MB"
+
+
+def assert_alter_system_fails(connection: Connection) -> None:
+    """For a primary whose page server is frozen."""
+    with pytest.raises(psycopg.Error) as failed:
+        connection.execute("alter system set work_mem = '77MB'")
+    assert "keeps settings does not answer" in str(failed.value.diag.message_detail)
+
+
+def in_a_hurry(compute: Writer) -> Connection:
+    """A session whose statements are cancelled after a second, and that has read what `ALTER SYSTEM` needs."""
+    connection = compute.connect()
+    with pytest.raises(psycopg.errors.InvalidParameterValue):
+        connection.execute("alter system set work_mem = 'lots'")
+    connection.execute("set statement_timeout = '1s'")
+    return connection
+
+
+@pytest.mark.promise("ALTER SYSTEM is durable when it returns")
+def test_alter_system_waits_for_the_page_service_or_fails(shared: SharedCluster) -> None:
+    """Regression: the statement returned while the page server was away, and the setting ended with the compute.
+
+    A replica that takes over meanwhile lacks the last change, and must not write a file without it.
+    """
+    with shared.turn() as cluster:
+        cluster.expect_log("WARN")
+        primary, replica, keeper = shared.primary(), shared.start_replica(), cluster.page_servers[0].process
+        with in_a_hurry(primary) as old, in_a_hurry(replica) as new:
+            with pytest.raises(psycopg.Error) as refused:
+                new.execute("alter system set work_mem = '55MB'")
+            assert "run ALTER SYSTEM on the primary" in str(refused.value.diag.message_detail)
+            with primary.connect() as connection:
+                connection.execute("alter system set work_mem = '66MB'")
+            followed(primary, replica)
+            keeper.freeze()
+            try:
+                assert_alter_system_fails(old)
+                assert "66MB" in (primary.pgdata / "postgresql.auto.conf").read_text()
+            finally:
+                keeper.thaw()
+            with primary.connect() as connection:
+                connection.execute("alter system set maintenance_work_mem = '88MB'")
+            followed(primary, replica)
+            keeper.freeze()
+            try:
+                primary.process.kill()
+                cluster.promote(replica)
+                replica.wait_role("primary")
+                assert_alter_system_fails(new)
+            finally:
+                keeper.thaw()
+        with replica.connect() as connection:
+            connection.execute("alter system set lock_timeout = '99s'")
+
+        with shared.cold_start().connect() as connection:
+            shown = [value(connection, f"show {name}") for name in ("work_mem", "maintenance_work_mem", "lock_timeout")]
+            connection.execute("alter system reset all")
+        assert shown == ["66MB", "88MB", "99s"]
+
+
+@pytest.mark.promise("A setting of ALTER SYSTEM is in force after a restart")
+def test_a_replica_starts_with_the_newest_settings(shared: SharedCluster) -> None:
+    """Regression: it had those of the last checkpoint, so a restart by a switchover left out settings that need a start."""
+    with shared.turn(), shared.primary().connect() as connection:
+        connection.execute("checkpoint")
+        connection.execute("create table t ()")
+        before = shared.primary().figure("configuration_files_kept_total")
+        connection.execute("alter system set track_activity_query_size = 4096")
+        wait_for("the change to be kept", lambda: shared.primary().figure("configuration_files_kept_total") > before)
+
+        with shared.start_replica().connect() as reader:
+            assert value(reader, "show track_activity_query_size") == "4kB"
 
 
 def test_outdated_free_space_maps_are_harmless(shared: SharedCluster) -> None:
@@ -330,9 +401,9 @@ def test_a_stopping_writer_takes_the_map_that_its_last_files_need(shared: Shared
     with shared.turn() as cluster:
         cluster.expect_log("no connection to the page server", "not with the page service", "is not renewed yet")
         writer = shared.cold_start()
-        with writer.connect() as connection:
-            assert writer.admin.call("PUT", "/v1/shards", absent_heir_body(1)).status == 200
-            connection.execute("alter system set work_mem = '30MB'")
+        assert writer.admin.call("PUT", "/v1/shards", absent_heir_body(1)).status == 200
+        with (writer.pgdata / "postgresql.conf").open("a") as file:
+            file.write("temp_buffers = '30MB'\n")
         assert writer.admin.call("POST", "/v1/stop").status == 202
         wait_for("the end of PostgreSQL", lambda: "PostgreSQL was shut down cleanly" in writer.process.log_text())
 
@@ -340,7 +411,7 @@ def test_a_stopping_writer_takes_the_map_that_its_last_files_need(shared: Shared
 
         writer.process.wait_end()
         with shared.cold_start().connect() as connection:
-            assert value(connection, "show work_mem") == "30MB"
+            assert value(connection, "show temp_buffers") == "30MB"
 
 
 def test_a_replica_that_is_made_anew_finds_shards_that_have_moved(shared: SharedCluster) -> None:

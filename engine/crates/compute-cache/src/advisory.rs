@@ -9,13 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use backup::{STATISTICS_FILES, SmallFile, StatisticsFile, password_history};
+use backup::{CONFIGURATION_FILES, STATISTICS_FILES, SmallFile, StatisticsFile, password_history};
 use compute_postgres::{FileRights, Stamp, User, drained_slots, stamp};
 use wal::crc32c;
 use wire::page::ADVISORY_BYTES_MAX;
 
-/// Files that users change with an editor or by `ALTER SYSTEM`.
-const CONFIGURATION: [&str; 4] = ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"];
 /// How often the password history is read although its stamp is the same. credcheck writes it through `mmap`, which does not always
 /// change the stamp.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(5);
@@ -183,7 +181,7 @@ impl AdvisoryFiles {
         let parts = STATISTICS_FILES.iter().flat_map(|statistics| statistics.parts);
         self.outdated = parts.filter(|name| newest.iter().any(|file| file.path == *name)).collect();
         let mut replaced = Vec::new();
-        for name in CONFIGURATION {
+        for name in CONFIGURATION_FILES {
             let Some(file) = newest.iter().find(|file| file.path == name) else { continue };
             let known = self.kept.get(name).map(|kept| (kept.checksum, kept.bytes));
             if own.contains(&name) || known == Some((crc32c(0, &file.contents), file.contents.len())) {
@@ -213,7 +211,7 @@ impl AdvisoryFiles {
         // page service.
         let _rights = FileRights::of(self.user.as_ref())?;
         let mut changed = Vec::new();
-        for name in CONFIGURATION {
+        for name in CONFIGURATION_FILES {
             let path = self.pgdata.join(name);
             let Some(stamp) = stamp(&path)? else { continue };
             if self.kept.get(name).is_some_and(|kept| kept.stamp == stamp) {
@@ -229,7 +227,11 @@ impl AdvisoryFiles {
                 }
                 // Empty contents make the page service remove the file. That is right: PostgreSQL takes a missing file for an
                 // empty one.
-                _ => changed.push(ChangedFile { name, contents, stamp: Some(stamp) }),
+                _ => {
+                    // An upload that fails may arrive all the same, so the earlier version counts as a change from now on.
+                    self.kept.remove(name);
+                    changed.push(ChangedFile { name, contents, stamp: Some(stamp) });
+                }
             }
         }
         Ok(changed)
@@ -309,6 +311,13 @@ mod tests {
         assert_eq!(changed, files.changed_configuration().expect("read"), "named until it was kept");
         files.mark_uploaded(&changed[0]);
         assert!(files.changed_configuration().expect("read").is_empty());
+
+        // A statement whose upload has failed puts the earlier version back.
+        for contents in ["work_mem = '22MB'", "work_mem = '1MB'"] {
+            fs::write(pgdata.join("postgresql.auto.conf"), contents).expect("written");
+            assert_eq!(vec!["postgresql.auto.conf"], names(&files.changed_configuration().expect("read")));
+        }
+        files.mark_uploaded(&changed[0]);
 
         // The file is written again with the same contents: it has not changed.
         fs::write(pgdata.join("pg_hba.conf"), "local all all trust").expect("written");

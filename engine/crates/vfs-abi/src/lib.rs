@@ -15,6 +15,7 @@ pub mod blocks;
 pub mod brake;
 pub mod budgets;
 pub mod buffer_sample;
+pub mod configuration;
 pub mod deferred;
 pub mod dropped_wal;
 pub mod handover;
@@ -187,7 +188,7 @@ pub struct Area {
     pub skipped_records: AtomicU64,
     /// Number of processes whose flush is settled, and that wait to have `WALWriteLock` again. Set by the library.
     pub returning_flushes: AtomicU64,
-    reserved_counters: [u64; 2],
+    pub configuration: configuration::Configuration,
     /// Raised before and after each change of `failure`, so it is odd during a change. 0: no read has failed yet.
     failure_sequence: AtomicU64,
     /// Why the last failed read of a relation failed: ASCII, padded with zeros. Set by the agent.
@@ -410,7 +411,7 @@ mod tests {
             complete_lsn: AtomicU64::new(0),
             skipped_records: AtomicU64::new(0),
             returning_flushes: AtomicU64::new(0),
-            reserved_counters: [0; 2],
+            configuration: configuration::Configuration::default(),
             failure_sequence: AtomicU64::new(0),
             failure: [const { AtomicU8::new(0) }; FAILURE_BYTES_MAX],
             answers: answers::Answers::default(),
@@ -462,6 +463,7 @@ mod tests {
             (280, offset_of!(Area, complete_lsn)),
             (288, offset_of!(Area, skipped_records)),
             (296, offset_of!(Area, returning_flushes)),
+            (304, offset_of!(Area, configuration)),
             (320, offset_of!(Area, failure_sequence)),
             (328, offset_of!(Area, failure)),
             (1352, offset_of!(Area, answers)),

@@ -76,6 +76,14 @@ pub fn keep_whole(server: &Server, file: PathKind) -> Result<(), c_int> {
     wait_for(server, &segment)
 }
 
+/// Waits until the files have all WAL from `lsn` on.
+///
+/// # Errors
+/// The `errno` for the caller.
+pub fn keep_from(server: &Server, lsn: u64) -> Result<(), c_int> {
+    wait_for(server, &(lsn..u64::MAX))
+}
+
 fn want(server: &Server, lsn: u64) {
     let _keep = KeepErrno::new();
     server.area.dropped_wal.want(lsn);

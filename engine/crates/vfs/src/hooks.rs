@@ -7,6 +7,7 @@
 #![allow(unsafe_code, reason = "exports C functions that take raw pointers")]
 
 use crate::{
+    alter_system,
     backend::Call,
     bulk_writer, deferred, dropped_wal,
     fd_table::{self, Entry},
@@ -513,7 +514,7 @@ unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
 }
 
 /// PostgreSQL never renames a relation file, and the page service would not know the new name: refused. A WAL segment gets its
-/// name by a rename, both a new one and one that is recycled. A change of a logical slot ends with one, too.
+/// name by a rename, both a new one and one that is recycled. `ALTER SYSTEM` and a change of a slot end with one, too.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     // SAFETY: the caller's C strings.
@@ -528,6 +529,9 @@ unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     let [old, new] = [from, to].map(|path| unsafe { CStr::from_ptr(path) });
     if let (Some(slots), Some(rename)) = (&server.slots, SlotRename::of(old, new)) {
         return slots.rename(server, rename, call).map_or_else(fail, |()| 0);
+    }
+    if let Some(slots) = server.slots.as_ref().filter(|_| new == alter_system::FILE) {
+        return alter_system::replace(server, slots, call).map_or_else(fail, |()| 0);
     }
     match server.classify(new) {
         PathKind::WalSegment { .. } => dropped_wal::install(server, old, call).unwrap_or_else(|| fail(libc::EBUSY)),

@@ -23,6 +23,7 @@
 #![cfg_attr(test, allow(dead_code, reason = "hooks and constructor would replace the test program's own system calls"))]
 
 mod activity;
+mod alter_system;
 pub mod backend;
 mod bulk_writer;
 mod custom_wal;

@@ -9,6 +9,7 @@ mod loading;
 
 use crate::{
     backend::Call,
+    dropped_wal,
     futex::{self, errno},
     paths::{PathKind, segment_start},
     real,
@@ -40,6 +41,9 @@ const DATA_IN_SLOT: usize = 24;
 /// Offsets in `ReplicationSlotPersistentData`. The database is 0 in a physical slot.
 const DATABASE: usize = 64;
 const RESTART_LSN: usize = 80;
+const INVALIDATED: usize = 88;
+/// `RS_INVAL_WAL_REMOVED`.
+const WAL_REMOVED: u32 = 1;
 /// A snapshot has 4 bytes for each transaction that changed catalogs since the oldest running one began. A slot with a longer
 /// one cannot be saved.
 const SNAPSHOT_BYTES_MAX: usize = 16 << 20;
@@ -120,8 +124,10 @@ impl Slots {
     /// The `errno` for the caller. Then nothing is renamed.
     pub fn rename(&self, server: &Server, rename: SlotRename<'_>, call: impl Fn() -> c_int) -> Result<(), c_int> {
         let rename_only = || if call() == 0 { Ok(()) } else { Err(errno()) };
-        // SAFETY: reads shared memory, to which every process that has a slot is attached.
-        if unsafe { (self.recovery_in_progress)() } {
+        if let SlotRename::Save(name) = rename {
+            self.fetch_wal_of_physical(server, name)?;
+        }
+        if self.is_in_recovery() {
             if server.area.slot_load() == SlotLoad::NotAsked {
                 return rename_only();
             }
@@ -140,22 +146,60 @@ impl Slots {
         }
         let snapshot = if tag == SAVED { map_snapshot(field(RESTART_LSN))? } else { &[] };
         let renamed = rename_only();
-        // SAFETY: no record is being assembled, since PostgreSQL changes no file meanwhile; the parts live until `insert` has
-        // copied them. An error leaves by `longjmp`, and nothing here has to be dropped.
-        unsafe {
-            if renamed.is_ok() {
-                (self.begin_insert)();
-                for part in [tag.as_slice(), &state, snapshot].into_iter().filter(|part| !part.is_empty()) {
-                    (self.register_data)(part.as_ptr(), part.len() as u32);
-                }
-                (self.set_flags)(UNIMPORTANT);
-                (self.flush)((self.insert)(NOOP.0, NOOP.1));
-            }
-            if !snapshot.is_empty() {
-                libc::munmap(snapshot.as_ptr().cast_mut().cast(), snapshot.len());
-            }
+        if renamed.is_ok() {
+            self.commit_note(&[tag.as_slice(), &state, snapshot]);
+        }
+        if !snapshot.is_empty() {
+            // SAFETY: the mapping of `map_snapshot`, which is not used again.
+            unsafe { libc::munmap(snapshot.as_ptr().cast_mut().cast(), snapshot.len()) };
         }
         renamed
+    }
+
+    /// Whether this server is a replica still. For processes that are attached to shared memory, as all are that rename a file.
+    pub fn is_in_recovery(&self) -> bool {
+        // SAFETY: only reads shared memory.
+        unsafe { (self.recovery_in_progress)() }
+    }
+
+    /// Within a rename on a primary: writes a record that PostgreSQL skips, and returns when it is on a quorum. An error leaves by
+    /// `longjmp`, so callers may hold nothing that needs a drop.
+    pub fn commit_note(&self, parts: &[&[u8]]) {
+        // SAFETY: no record is being assembled, since PostgreSQL changes no file meanwhile; the parts live until `insert` has
+        // copied them.
+        unsafe {
+            (self.begin_insert)();
+            for part in parts.iter().filter(|part| !part.is_empty()) {
+                (self.register_data)(part.as_ptr(), part.len() as u32);
+            }
+            (self.set_flags)(UNIMPORTANT);
+            (self.flush)((self.insert)(NOOP.0, NOOP.1));
+        }
+    }
+
+    /// If this process saves its own physical slot: waits until `pg_wal` has the slot's WAL again. Safekeepers do not know the slot,
+    /// and remove that WAL after the next checkpoint. A slot whose WAL does not come back is marked as lost.
+    fn fetch_wal_of_physical(&self, server: &Server, name: &str) -> Result<(), c_int> {
+        let slot = self.slot.load(Relaxed);
+        if slot.is_null() {
+            return Ok(());
+        }
+        // SAFETY: the slot that this process has acquired, in shared memory. It begins with its name, and the fields are aligned.
+        unsafe {
+            let data = slot.add(DATA_IN_SLOT);
+            let restart_lsn = data.add(RESTART_LSN).cast::<u64>();
+            let is_physical = data.add(DATABASE).cast::<u32>().read_volatile() == 0;
+            let is_saved = CStr::from_ptr(data.cast()).to_bytes() == name.as_bytes();
+            let lsn = restart_lsn.read_volatile();
+            if !is_physical || !is_saved || lsn == 0 {
+                return Ok(());
+            }
+            // The reader of a physical slot begins at the start of a segment.
+            dropped_wal::keep_from(server, lsn - lsn % server.area.segment_bytes.load(Relaxed)).inspect_err(|_| {
+                data.add(INVALIDATED).cast::<u32>().write_volatile(WAL_REMOVED);
+                restart_lsn.write_volatile(0);
+            })
+        }
     }
 
     /// Whether the shutdown checkpoint may have begun, beside which any WAL is a PANIC. What is then not logged costs a consumer

@@ -6,7 +6,7 @@
 #![allow(unsafe_code, reason = "implements C streams with callbacks")]
 
 use crate::{
-    deferred, dropped_wal,
+    alter_system, deferred, dropped_wal,
     fd_table::{self, Entry},
     futex::set_errno,
     guard, hooks, names, real, server,
@@ -109,7 +109,10 @@ unsafe extern "C" fn fopen(path: *const c_char, mode: *const c_char) -> *mut FIL
         let unmade = deferred::prepare(libc::AT_FDCWD, path, Need::Contents).err();
         let incomplete = || {
             let server = server::get().filter(|_| !path.is_null())?;
-            dropped_wal::keep_whole(server, server.classify(CStr::from_ptr(path))).err()
+            let path = CStr::from_ptr(path);
+            alter_system::wait_for_last_file(server, path)
+                .and_then(|()| dropped_wal::keep_whole(server, server.classify(path)))
+                .err()
         };
         if let Some(errno) = unmade.or_else(|| guard::refusal(libc::AT_FDCWD, path, flags)).or_else(incomplete) {
             set_errno(errno);

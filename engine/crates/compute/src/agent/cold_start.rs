@@ -35,8 +35,7 @@ use crate::{page_service_config::PageServiceConfig, shard_map::ShardConfig};
 
 /// How long the agent waits for an answer before it checks its mailbox.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How often the agent checks the configuration files, by four `stat` calls. A change that is younger than this may be lost with
-/// the machine.
+/// How often the agent checks the configuration files, by four `stat` calls. `ALTER SYSTEM` waits for the next check.
 pub(super) const ADVISORY_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after the page service did not take a file.
 const ADVISORY_PAUSE: Duration = Duration::from_secs(1);
@@ -298,21 +297,25 @@ impl Agent {
         self.send_to_pages(PagesCommand::Serve(Box::new(setup)))
     }
 
-    /// Uploads changed configuration files to the page service, at most every [`ADVISORY_INTERVAL`].
-    pub(super) fn upload_changed_files(&mut self, uploader: &mut AdvisoryUploader) {
+    /// Uploads changed configuration files to the page service, at most every [`ADVISORY_INTERVAL`], and tells `ALTER SYSTEM`
+    /// when its change has arrived.
+    pub(super) fn upload_changed_files(&mut self, uploader: &mut AdvisoryUploader, area: &SharedArea) {
+        area.configuration.set_outdated(!uploader.has_last_files());
         // Upload nothing until the last primary's configuration files have arrived. An uploaded file would count as unchanged
         // here, and the older version that is on its way would replace it.
         if !uploader.has_last_files() {
             return;
         }
-        if let Some(answer) = &uploader.in_flight {
+        if let Some((answer, changes)) = &uploader.in_flight {
             match answer.try_recv() {
                 Ok((taken, trouble)) => {
-                    if trouble.is_some() {
-                        uploader.next_check = Instant::now() + ADVISORY_PAUSE;
-                    }
+                    let changes = *changes;
                     self.metrics.files_kept.inc_by(taken.iter().filter(|file| !file.is_removal()).count() as u64);
-                    uploader.note(&taken, trouble);
+                    uploader.note(&taken, trouble.clone());
+                    match trouble {
+                        None => area.configuration.note_kept(changes),
+                        Some(_) => uploader.next_check = Instant::now() + ADVISORY_PAUSE,
+                    }
                 }
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {}
@@ -323,14 +326,15 @@ impl Agent {
             return;
         }
         uploader.next_check = Instant::now() + ADVISORY_INTERVAL;
+        let changes = area.configuration.changes();
         let files = match uploader.files.changed_configuration() {
-            Ok(files) if files.is_empty() => return,
+            Ok(files) if files.is_empty() => return area.configuration.note_kept(changes),
             Ok(files) => files,
             Err(error) => return uploader.note(&[], Some(error.to_string())),
         };
         let (reply, answer) = sync_channel(1);
         match self.send_to_pages(PagesCommand::UploadFiles { files, reply }) {
-            Ok(()) => uploader.in_flight = Some(answer),
+            Ok(()) => uploader.in_flight = Some((answer, changes)),
             Err(error) => uploader.note(&[], Some(error.to_string())),
         }
     }
@@ -343,27 +347,37 @@ impl Agent {
     }
 
     /// Gives a replica that becomes the writer the last primary's configuration, if it arrives within `wait_limit`. Returns
-    /// whether PostgreSQL has to read its files again. Files that are not available or were changed here stay as they are; the
-    /// log says so.
-    pub(super) fn follow_configuration(&self, uploader: &mut AdvisoryUploader, wait_limit: Duration) -> bool {
+    /// whether PostgreSQL has to read its files again. Files that were changed here stay as they are. After an error it asks again,
+    /// for as long as this writer runs.
+    pub(super) fn follow_configuration(&mut self, uploader: &mut AdvisoryUploader, wait_limit: Duration) -> bool {
         let Some(answer) = &uploader.newest else { return false };
         let newest = match answer.recv_timeout(wait_limit) {
             Ok(newest) => newest,
             Err(RecvTimeoutError::Timeout) => return false,
             Err(RecvTimeoutError::Disconnected) => Err("the pages' core gave no answer".to_owned()),
         };
-        uploader.newest = None;
-        uploader.hot_blocks.inherit(newest.as_deref().unwrap_or_default());
         let user = self.settings.user.as_ref();
         let write =
             |path: &Path, contents: &[u8]| restore::replace_as_user(path, contents, user).map_err(io::Error::other);
-        match newest.and_then(|newest| uploader.files.follow(&newest, write).map_err(|error| error.to_string())) {
+        let followed = newest.and_then(|newest| {
+            let replaced = uploader.files.follow(&newest, write).map_err(|error| error.to_string())?;
+            uploader.hot_blocks.inherit(&newest);
+            Ok(replaced)
+        });
+        match followed {
             Ok(replaced) if replaced.is_empty() => {}
             Ok(replaced) => tracing::info!(?replaced, "configuration files are those of the last primary"),
             Err(trouble) => {
-                tracing::warn!("configuration files stay as they were when this replica was made: {trouble}");
+                if uploader.logged_error.as_ref() != Some(&trouble) {
+                    tracing::warn!("configuration files stay as they were when this replica was made: {trouble}");
+                }
+                uploader.logged_error = Some(trouble);
+                // If the request cannot be sent, the next call finds no answer, and sends it again.
+                let _ended = self.ask_for_configuration(uploader);
+                return false;
             }
         }
+        uploader.newest = None;
         true
     }
 
@@ -398,7 +412,8 @@ impl Agent {
 pub(super) struct AdvisoryUploader {
     files: AdvisoryFiles,
     next_check: Instant,
-    in_flight: Option<Receiver<UploadedFiles>>,
+    /// The pending upload, and the number of changes by `ALTER SYSTEM` that it includes.
+    in_flight: Option<(Receiver<UploadedFiles>, u32)>,
     /// The pending request for the last primary's configuration files. Set from the promotion of this replica until the files are
     /// applied.
     newest: Option<Receiver<Result<Vec<SmallFile>, String>>>,

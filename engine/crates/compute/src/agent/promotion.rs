@@ -118,6 +118,7 @@ impl Agent {
         // Wait for the last primary's configuration files before the page client changes its role. That change opens new
         // connections, over which a pending request would be sent again.
         self.follow_configuration(&mut uploader, FILES_WAIT_LIMIT);
+        area.configuration.set_outdated(!uploader.has_last_files());
         self.send_to_pages(PagesCommand::ChangeRole(ReaderRole::Writer { term: grant.term }))?;
         postgres.reload();
         let kill_switch: KillSlot = Arc::new(Mutex::new(Some(postgres.kill_switch())));
@@ -136,7 +137,7 @@ impl Agent {
             tracing::error!(%error, "PostgreSQL cannot be told that it is the writer: it is ended");
             postgres.kill_switch().kill();
         }
-        let outcome = self.run_writer(&elected, postgres, Some(uploader), &kill_switch, Launched::Promoted)?;
+        let outcome = self.run_writer(&elected, postgres, &area, Some(uploader), &kill_switch, Launched::Promoted)?;
         Ok((grant, outcome))
     }
 

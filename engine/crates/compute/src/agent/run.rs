@@ -59,7 +59,7 @@ impl Agent {
         let _watch = DiskWatch::start(self.settings.budgets, pgdata.clone(), area.clone())?;
         let _fetch = prepared.slot_wal.take().map(|wal| wal.start(area.clone())).transpose()?;
         self.proposer.send(SessionCommand::Attach(Attachment {
-            area,
+            area: area.clone(),
             pgdata: pgdata.clone(),
             segment_bytes: prepared.segment_bytes,
             system_id: prepared.system_id,
@@ -74,7 +74,7 @@ impl Agent {
         *kill_switch.lock().unwrap_or_else(PoisonError::into_inner) = Some(postgres.kill_switch());
         self.metrics.postgres_starts.inc();
         let uploader = prepared.cache.take().map(|(_, uploader)| uploader);
-        self.run_writer(elected, postgres, uploader, &kill_switch, Launched::AsWriter)
+        self.run_writer(elected, postgres, &area, uploader, &kill_switch, Launched::AsWriter)
     }
 
     /// Watches the writer's PostgreSQL until it has ended, and cleans up.
@@ -82,16 +82,16 @@ impl Agent {
         &mut self,
         elected: &ElectedEvent,
         postgres: Postgres,
+        area: &SharedArea,
         mut uploader: Option<AdvisoryUploader>,
         kill_switch: &KillSlot,
         launched: Launched,
     ) -> Result<Outcome, AttemptError> {
-        let pgdata = self.data_dir.pgdata();
         // The first writer of a branch has none either, but a branch is to cost nothing until it is used.
         let has_statistics =
             launched == Launched::AsWriter && uploader.as_ref().is_none_or(AdvisoryUploader::has_statistics);
         let recounts = !has_statistics && elected.ballot.term > Term(1);
-        let mut ended = self.supervise(&postgres, &pgdata, uploader.as_mut(), launched, recounts);
+        let mut ended = self.supervise(&postgres, area, uploader.as_mut(), launched, recounts);
         if self.stop_requests == 0 && !ended.is_explained() {
             ended.why = ended.how.map(|how| self.describe_exit(how, ended.was_ready));
         }
@@ -128,11 +128,12 @@ impl Agent {
     fn supervise(
         &mut self,
         postgres: &Postgres,
-        pgdata: &std::path::Path,
+        area: &SharedArea,
         mut uploader: Option<&mut AdvisoryUploader>,
         launched: Launched,
         recounts: bool,
     ) -> RunEnd {
+        let pgdata = &self.data_dir.pgdata();
         // A promoted PostgreSQL has already taken connections as a replica.
         let mut end = RunEnd { was_ready: launched == Launched::Promoted, ..RunEnd::default() };
         let mut ready = false;
@@ -182,7 +183,7 @@ impl Agent {
                     postgres.reload();
                 }
                 self.report_slots(&mut slots_due);
-                self.upload_changed_files(uploader);
+                self.upload_changed_files(uploader, area);
                 self.upload_changed_maps(&mut uploader.maps);
                 if !stopping {
                     self.send_standby_feedback(&mut feedback);
