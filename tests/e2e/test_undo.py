@@ -50,8 +50,9 @@ def test_mistakes_are_undone_and_later_commits_stay(patient: Lakebase) -> None:
         recovery = threads.submit(patient.command, *copying, seconds=READY_SECONDS)
         of_customer = ("revert", "--before", zeroing, "--where", "tenant_id = 7", "--apply")
         customer = threads.submit(patient.command, *of_customer, seconds=READY_SECONDS)
-        assert "id 2    n 0 → 2" in patient.command("revert", wrong, worse, seconds=READY_SECONDS)
-        told = patient.command("revert", wrong, worse, "--apply", seconds=READY_SECONDS)
+        reverting = ("revert", wrong, worse, "--keep-column=note")
+        assert "id 2    n 0 → 2" in patient.command(*reverting, seconds=READY_SECONDS)
+        told = patient.command(*reverting, "--apply", seconds=READY_SECONDS)
         assert "public.undone: 2 rows went back" in told
         assert "has the 2 rows of public.regained. Its owner is app" in recovery.result()
         assert "public.deals: 1 row went back" in customer.result()

@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import astuple
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -20,6 +21,7 @@ from lakebase_testing import mistakes
 from lakebase_testing.environment import environment
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number, value
+from lakebase_testing.shell import typed
 from lakebase_testing.undoing import (
     GUARD,
     PARAMETERS,
@@ -210,6 +212,50 @@ def test_later_writer_of_equal_values_is_a_conflict(lakebase: LocalLakebase, app
     }
 
 
+def test_later_write_stays_unless_its_columns_are_named_and_a_reused_key_is_another_row(
+    lakebase: LocalLakebase, app: Connection, tmp_path: Path
+) -> None:
+    """The preview prints the command. One row is written again while the revert waits for it.
+
+    Regression: a row that differed from the wrong one only in other columns went back, even a new one with the same key.
+    """
+    commit(
+        app,
+        "CREATE TABLE orders (id int PRIMARY KEY, status text, note text)",
+        "INSERT INTO orders SELECT generate_series(1, 500), 'paid'",
+    )
+    xid = commit(app, "UPDATE orders SET status = 'cancelled'")
+    commit(app, "DELETE FROM orders WHERE id IN (2, 3); UPDATE orders SET id = -4 WHERE id = 4")
+    # The new rows get the places of the old ones.
+    app.execute("VACUUM (INDEX_CLEANUP on) orders")
+    commit(app, "INSERT INTO orders SELECT generate_series(2, 4), 'cancelled', 'eve'")
+    commit(app, "UPDATE orders SET status = 'cancelled', note = 'refunded' WHERE id = 5")
+    commit(
+        app, "UPDATE orders SET note = 'seen' WHERE id = 3 OR id > 100; UPDATE orders SET note = 'twice' WHERE id > 400"
+    )
+    commit(app, "SAVEPOINT s; DELETE FROM orders WHERE id = 5; ROLLBACK TO s")
+    (tmp_path / ".lakebase").symlink_to(stored(lakebase).directory.root)
+
+    told = lakebase.command("revert", xid).stdout
+
+    assert "public.orders: 96 rows can go back, in the column status; 404 cannot" in told
+    (printed,) = re.findall(r"harmless, run:\n  (.*)", told)
+    assert printed.endswith(f" {xid} --keep-column=note")
+    assert "public.orders: 497 rows can go back, in the column status; 3 cannot" in typed(printed, tmp_path)
+
+    app.execute("BEGIN; UPDATE orders SET note = 'meanwhile' WHERE id IN (6, 500)")
+    app.execute("DELETE FROM orders WHERE id = 7; INSERT INTO orders VALUES (7, 'cancelled', 'eve')")
+    with lakebase.spawn("revert", xid, "--keep-column=note", "--apply", "--skip-conflicts") as command:
+        wait_for("the revert to wait for the row", lambda: command.poll() is not None or value(app, WAITS), 300)
+        app.execute("COMMIT")
+        _, errors = command.communicate()
+
+    assert command.returncode == 0, errors
+    assert value(app, "SELECT array_agg(id ORDER BY id) FROM orders WHERE status <> 'paid'") == [-4, 2, 3, 4, 7]
+    notes = rows(app, "SELECT note FROM orders WHERE id IN (5, 6, 101, 499, 500) ORDER BY id")
+    assert notes == [("refunded",), ("meanwhile",), ("seen",), ("twice",), ("meanwhile",)]
+
+
 AWKWARD = """
 CREATE FUNCTION plain(text) RETURNS text IMMUTABLE RETURN lower($1);
 CREATE FUNCTION folded(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT plain($1)';
@@ -331,6 +377,7 @@ BUSY = """
 CREATE TYPE mood AS ENUM ('glad', 'sad');
 CREATE TABLE users (id int PRIMARY KEY, email text, mood mood, logins int, updated int);
 INSERT INTO users SELECT n, 'u' || n, 'glad', 0, 0 FROM generate_series(1, 5) n;
+CREATE TABLE guests (id int PRIMARY KEY, mood mood, logins int); INSERT INTO guests SELECT generate_series(1, 3), 'glad';
 CREATE TABLE spans (id int PRIMARY KEY, low int, high int, CHECK (low < high)); INSERT INTO spans VALUES (1, 5, 9), (2, 5, 9);
 CREATE TABLE sums (n int PRIMARY KEY); INSERT INTO sums VALUES (2), (3), (12);
 CREATE TABLE terms (id int PRIMARY KEY, a int, b int, n int GENERATED ALWAYS AS (a + b) STORED REFERENCES sums);
@@ -339,49 +386,59 @@ CREATE TABLE bag (v text, n int); INSERT INTO bag VALUES ('a', 1), ('a', 2)
 """
 
 
-def test_later_changes_of_other_columns_and_added_columns_stay(lakebase: LocalLakebase, app: Connection) -> None:
-    """Unless the mixed row would break a constraint, or no key identifies it. An outdated preview's rows are not used."""
+def test_kept_columns_and_added_columns_stay(lakebase: LocalLakebase, app: Connection) -> None:
+    """Unless the mixed row breaks a constraint, or nothing identifies it. An outdated preview's rows are not used."""
     commit(app, BUSY)
     xid = commit(
         app,
         "DELETE FROM users WHERE id = 5; UPDATE users SET email = E'it''s\\n', updated = 1",
         "UPDATE spans SET low = 0; UPDATE terms SET a = 2; UPDATE bag SET v = 'b'",
+        "DELETE FROM guests WHERE id = 3; UPDATE guests SET mood = 'sad'",
     )
     commit(
         app,
-        "UPDATE users SET logins = 1 WHERE id = 1; UPDATE users SET logins = 1, updated = 2 WHERE id = 2",
+        "UPDATE users SET logins = 1, updated = 2 WHERE id < 3; UPDATE guests SET logins = 1 WHERE id = 1",
         "UPDATE spans SET high = 1 + 5 * (id - 1); UPDATE terms SET b = 10; UPDATE bag SET n = 3 WHERE n = 2",
     )
 
     told = stored(lakebase).command("revert", xid).stdout
 
-    assert "public.users: 4 rows can go back, 3 of them in the columns email, updated; 1 cannot" in told
+    assert "public.users: 3 rows can go back, 2 of them in the columns email, updated; 2 cannot" in told
     assert "\n      id 3    email E'it''s\\x0a' → 'u3', updated 1 → 0\n" in told
     assert "\n      id 5    comes back: email 'u5', mood 'glad', logins 0, updated 0\n" in told
-    assert "\n    Later transactions also changed the column updated. With --keep-column" in told
+    assert "\n    Later transactions also changed the column updated.\n" in told
+    kept = [f"--keep-column={it}" for it in ("logins", "high", "b", "updated")]
+    assert f"{xid} {' '.join(kept)}\nThe wrong values in the column updated then stay too" in told
 
     commit(
         app,
         "ALTER TYPE mood RENAME VALUE 'glad' TO 'happy'",
-        "ALTER TABLE users ADD number int GENERATED ALWAYS AS IDENTITY UNIQUE, ADD twice int GENERATED ALWAYS AS (id * 2) STORED",
+        "ALTER TABLE guests ADD number int GENERATED ALWAYS AS IDENTITY UNIQUE, "
+        "ADD twice int GENERATED ALWAYS AS (id * 2) STORED",
         "ALTER TABLE bag ADD tags text[] DEFAULT '{a,b}'",
     )
     commit(app, "ALTER TABLE users ADD city text; UPDATE users SET city = 'Oslo' WHERE id = 3")
-    numbers = [number for (number,) in rows(app, "SELECT number FROM users ORDER BY id")]
+    numbers = [number for (number,) in rows(app, "SELECT number FROM guests ORDER BY id")]
 
-    told = lakebase.command("revert", xid, "--apply", "--skip-conflicts", "--keep-column=Updated", "--json").stdout
+    told = lakebase.command("revert", xid, "--apply", "--skip-conflicts", *kept, "--keep-column=City", "--json").stdout
 
     assert rows(app, "TABLE users ORDER BY id") == [
-        (1, "u1", "happy", 1, 1, numbers[0], 2, None),
-        (2, "u2", "happy", 1, 2, numbers[1], 4, None),
-        (3, "u3", "happy", 0, 1, numbers[2], 6, "Oslo"),
-        (4, "u4", "happy", 0, 1, numbers[3], 8, None),
-        (5, "u5", "happy", 0, 0, 5, 10, None),
+        (1, "u1", "happy", 1, 2, None),
+        (2, "u2", "happy", 1, 2, None),
+        (3, "u3", "happy", 0, 1, "Oslo"),
+        (4, "u4", "happy", 0, 1, None),
+        (5, "u5", "happy", 0, 0, None),
+    ]
+    assert rows(app, "TABLE guests ORDER BY id") == [
+        (1, "sad", 1, numbers[0], 2),
+        (2, "happy", None, numbers[1], 4),
+        (3, "happy", None, 3, 6),
     ]
     assert rows(app, "TABLE spans ORDER BY id") == [(1, 0, 1), (2, 5, 6)]
     assert rows(app, "TABLE bag ORDER BY n") == [("a", 1, ["a", "b"]), ("b", 3, ["a", "b"])]
     assert conflicts_of(told) == {
         "public.bag": {("(a,2,)", "changed or deleted since")},
+        "public.guests": {("(1,happy,,,)", "its table was rewritten, so it may be another row with the same key")},
         "public.spans": {("(1,5,9)", 'new row for relation "spans" violates check constraint "spans_check"')},
         "public.terms": {("(1,1,1,2)", "a generated column would not get its earlier value")},
     }
@@ -419,7 +476,7 @@ def test_inserted_rows_stay_if_later_commits_use_their_added_columns(lakebase: L
         + " ORDER BY 1, 2"
     )
     expected = [("p", "(1,7)"), *(("queue", it) for it in ("(1,1,)", "(2,2,t)", "(3,3,)")), ("users", "(1,,Oslo)")]
-    arguments = (first, second, "--except=copied")
+    arguments = (first, second, "--except=copied", "--keep-column=city", "--keep-column=seen")
 
     statements = stored(lakebase).command("revert", *arguments, "--sql").stdout
     with superuser(lakebase) as connection:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from datetime import datetime
 from itertools import count
 from pathlib import Path
@@ -467,14 +468,15 @@ def judge_history(lakebase: LocalLakebase, stock: StockServer, seed: int, *, fai
         wrong = [xid for xid, transaction in zip(xids, history, strict=True) if transaction.is_wrong]
         typed_ids, spoiled = random.sample(wrong, len(wrong)), apart_from_visits()
         stored(lakebase)
-        preview = take_back(target, person, typed_ids, Choices())
+        choices = Choices(kept_columns=drawn_histories.KEPT)
+        preview = take_back(target, person, typed_ids, choices)
         if fails_over:
             lakebase.command("failover", "--force")
         earlier_visits = dict(visits)
 
-        stopped = take_back(target, person, typed_ids, Choices(applies=True))
+        stopped = take_back(target, person, typed_ids, replace(choices, applies=True))
         assert (stopped.reverted_by, apart_from_visits()) == (None, spoiled), "none of the mistakes may go back"
-        outcome = take_back(target, person, typed_ids, Choices(applies=True, skips_conflicts=True))
+        outcome = take_back(target, person, typed_ids, replace(choices, applies=True, skips_conflicts=True))
         assert visits != earlier_visits
     assert (person.searches, delete_previews(lakebase)) == (len(wrong), []), "only the preview searches"
 
@@ -510,9 +512,10 @@ def test_several_mistakes_go_back_by_columns_as_one(lakebase: LocalLakebase, sto
 
 
 PLANTED_BUGS = {
-    "a later write of the same column is overwritten": ("t.clashes = '{}'", "true", "the conflicts"),
+    "a later write of a column that is not kept is no conflict": ("t.clashes = '{}'", "true", "the conflicts"),
+    "a reused key counts as the same row": ("t.place = currtid2", "true OR t.place = currtid2", "the conflicts"),
     # The lost write may be the one that an earlier mistake conflicts with.
-    "a later write of another column is lost": ("THEN t.", "THEN (s.old).", "(the conflicts|a row without a conflict)"),
+    "a later write of a kept column is lost": ("THEN t.", "THEN (s.old).", "(the conflicts|a row without a conflict)"),
     "a later mistake counts as a conflict": ("(writer, moment)\n", "(writer, moment) WHERE false\n", "the conflicts"),
     "each mistake is committed alone": ("SAVEPOINT trial", "COMMIT AND CHAIN; SAVEPOINT trial", "none of the mistakes"),
 }

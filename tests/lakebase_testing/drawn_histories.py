@@ -13,11 +13,13 @@ IDS = range(60)
 BUSY_IDS = range(24)
 """These rows are never deleted, and clients count their `visits` all the time."""
 SCHEMA = f"""
-CREATE TABLE members (id int PRIMARY KEY, email text UNIQUE, plan text, notes json, visits int DEFAULT 0,
+CREATE TABLE members (id int PRIMARY KEY, email text UNIQUE, plan text, notes json, visits int DEFAULT 0, seen text,
   label text GENERATED ALWAYS AS (email || plan) STORED);
 INSERT INTO members SELECT n, n || '@example.org', 'free', '[]' FROM generate_series(0, {len(IDS) - 11}) n
 """
 ADDING = "ALTER TABLE members ADD level text DEFAULT 'first'; ALTER TABLE members ALTER level SET DEFAULT 'second'"
+KEPT = ("visits", "seen")
+"""The columns for `--keep-column`. No mistake updates them."""
 _COLUMNS = ("email", "plan", "notes")
 
 
@@ -25,19 +27,27 @@ _COLUMNS = ("email", "plan", "notes")
 class Write:
     """A change of one row."""
 
-    kind: Literal["update", "insert", "delete"]
+    kind: Literal["update", "insert", "delete", "reuse", "move"]
+    """`reuse` gives the key to a new row that differs only in `seen`. `move` takes the row to another key, and back."""
     id: int
     values: dict[str, str]
+    copied: Sequence[str] = ()
+    """The other columns of `reuse`."""
 
     @property
     def statement(self) -> str:
         """An insert also works where the row exists, because the mistake that deleted it has not happened."""
         if self.kind == "delete":
             return f"DELETE FROM members WHERE id = {self.id}"
+        settings = ", ".join(f"{name} = '{value}'" for name, value in self.values.items())
         if self.kind == "update":
-            settings = ", ".join(f"{name} = '{value}'" for name, value in self.values.items())
             return f"UPDATE members SET {settings} WHERE id = {self.id}"
+        if self.kind == "move":
+            return f"UPDATE members SET id = -1 WHERE id = {self.id}; UPDATE members SET id = {self.id}, {settings} WHERE id = -1"
         values = ", ".join(f"'{value}'" for value in self.values.values())
+        if self.kind == "reuse":
+            gone, names = f"DELETE FROM members WHERE id = {self.id} RETURNING *", ", ".join(["id", *self.copied])
+            return f"WITH gone AS ({gone}) INSERT INTO members ({names}, seen) SELECT {names}, {values} FROM gone"
         inserting = f"INSERT INTO members (id, {', '.join(self.values)}) VALUES ({self.id}, {values})"
         return f"DELETE FROM members WHERE id = {self.id}; {inserting}"
 
@@ -62,7 +72,7 @@ def draw_history(random: Random, mistakes: int) -> list[Transaction]:
     existing, protected, columns, numbers = set(IDS[:-10]), set(BUSY_IDS), list(_COLUMNS), count()
 
     def writes(is_wrong: bool) -> Iterator[Write]:
-        for row in random.sample(IDS, 30 if is_wrong else 12):
+        for row in random.sample(IDS, 30 if is_wrong else 16):
             names = random.sample(columns, random.choice([1, 1, 2])) if row in existing else columns
             values = {name: f'"{next(numbers)}"' for name in names}
             if row not in existing:
@@ -70,6 +80,9 @@ def draw_history(random: Random, mistakes: int) -> list[Transaction]:
                 # A row that comes and goes again after a wrong DELETE leaves no trace that a revert could see.
                 protected.update([row] * (not is_wrong))
                 yield Write("insert", row, values)
+            elif not is_wrong and random.random() < 0.7:
+                kind = "update" if row in BUSY_IDS else random.choice(("update", "reuse", "move"))
+                yield Write(kind, row, {"seen": str(next(numbers))}, tuple(columns))
             elif row not in protected and random.random() < 0.25:
                 existing.remove(row)
                 yield Write("delete", row, {})
@@ -103,7 +116,7 @@ def last_right_values(history: Sequence[Transaction]) -> dict[tuple[int, str], s
             values = {
                 (row, name): value
                 for (row, name), value in values.items()
-                if row != write.id or (write.kind == "update" and name not in write.values)
+                if row != write.id or (write.kind in ("update", "move") and name not in write.values)
             }
             if not transaction.is_wrong:
                 values |= {(write.id, name): value for name, value in write.values.items()}
@@ -113,4 +126,4 @@ def last_right_values(history: Sequence[Transaction]) -> dict[tuple[int, str], s
 def _collide(wrong: Write, right: Write) -> bool:
     if wrong.kind == "delete":
         return right.kind == "insert"
-    return wrong.kind == "insert" or right.kind != "update" or bool(wrong.values.keys() & right.values.keys())
+    return wrong.kind == "insert" or right.kind not in ("update", "move") or not right.values.keys() <= set(KEPT)

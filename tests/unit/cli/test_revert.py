@@ -3,6 +3,7 @@
 import pytest
 
 from lakebase_operator.cli.verbs.undo.effect import explained
+from lakebase_operator.cli.verbs.undo.outcome import keepable_columns
 from lakebase_operator.cli.verbs.undo.records import Note, latest_note
 from lakebase_operator.cli.verbs.undo.review import SampleRow, sample_text
 from lakebase_operator.user_messages import CommandFailed
@@ -74,3 +75,20 @@ def test_error_of_postgresql_comes_with_the_table_and_the_next_step(error: str, 
 def test_sample_row_is_one_short_line_that_no_terminal_acts_on(sample: SampleRow, line: str) -> None:
     """The values are users' data."""
     assert sample_text(sample) == line
+
+
+@pytest.mark.parametrize(
+    ("changes", "keepable"),
+    [
+        ([({1}, {2}), ({1}, {3})], {2, 3}),
+        ([({1}, {1})], set()),
+        ([({1}, {1, 3}), ({1}, {2})], {2}),
+        ([({1, 9}, {2, 9}), ({1, 9}, {3, 9})], {2, 3, 9}),
+        ([({1, 2}, {1}), ({1, 2}, {2})], set()),
+    ],
+)
+def test_only_columns_that_leave_something_to_revert_are_offered(
+    changes: list[tuple[set[int], set[int]]], keepable: set[int]
+) -> None:
+    """Column 9 is one that every write changes."""
+    assert keepable_columns(changes) == keepable

@@ -64,10 +64,11 @@ def revert_parameters(moments: str) -> list[Parameter]:
         option(
             "--keep-column kept_columns",
             "COLUMN",
-            "leave this column of updated rows as it is now, such as updated_at, so that it causes no conflict; repeatable",
+            "leave this column of updated rows as it is now, such as updated_at, so that later writes to it are no conflict; "
+            "repeatable",
             multiple=True,
         ),
-        option("--whole-rows whole_rows", "", "count a later change of any column of a row as a conflict"),
+        option("--whole-rows whole_rows", "", "restore only whole rows: refuse a table that has gained a column since"),
         option("--sql prints_sql", "", "print the SQL statements of the preview, for a review"),
         option(
             "--trust-owners trusts_owners",

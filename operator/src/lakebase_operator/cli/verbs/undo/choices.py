@@ -14,7 +14,7 @@ class Choices:
     excepted: tuple[str, ...] = ()
     """Tables, as typed."""
     whole_rows: bool = False
-    """A later change of any column is a conflict."""
+    """A table that has gained a column since is refused."""
     kept_columns: tuple[str, ...] = ()
     """Columns, as typed, that keep their present values in updated rows."""
     seconds: float = 600

@@ -1,4 +1,4 @@
-"""Takes back only the columns that the mistake changed, and keeps later changes of the others.
+"""Takes back an update although later writes have changed columns of `--keep-column`, or columns were added.
 
 A step is *merged* with the present row: that becomes its `new`, and its `old` has the earlier values only in the columns that
 the mistake changed. So the checks and the writing see whole rows, as for any other step.
@@ -6,14 +6,15 @@ the mistake changed. So the checks and the writing see whole rows, as for any ot
 
 from dataclasses import dataclass
 
+from lakebase_operator.cli.verbs.undo.heirs import heir
 from lakebase_operator.cli.verbs.undo.logins import Confined, as_owner
 from lakebase_operator.cli.verbs.undo.steps import IS_UPDATE, Steps, equal, linear_joins, same_bytes
-from lakebase_operator.cli.verbs.undo.tables import Column, text_of
+from lakebase_operator.cli.verbs.undo.tables import text_of
 from lakebase_operator.postgres.psql import Session, literal
 
 # `attmissingval` is what ADD COLUMN gave the existing rows. A rewrite of the table removes it.
 _ADDED = """
-SELECT quote_ident(attname) AS name, quote_nullable(array_to_string(attmissingval, '')) AS initial, CASE
+SELECT quote_ident(attname) AS name, attnum AS number, quote_nullable(array_to_string(attmissingval, '')) AS initial, CASE
   WHEN atthasmissing THEN quote_nullable(array_to_string(attmissingval, ''))
   WHEN attidentity <> '' THEN format('nextval(%L)', pg_get_serial_sequence(
     coalesce(pg_partition_root(attrelid), attrelid::regclass)::text, attname))
@@ -28,6 +29,7 @@ class _Added:
     """A column that was added after the mistake."""
 
     name: str
+    number: int
     initial: str
     """The value of a row that was not written since, as a constant."""
     filling: str
@@ -35,37 +37,38 @@ class _Added:
 
 
 def find_changed_rows(live: Session, steps: Steps, is_lost: str) -> None:
-    """Gives an update its `place`, if later transactions have changed only other columns. Locks the row.
+    """Gives an update its `place`, if later updates of its row have changed only kept columns. Locks the row.
 
-    Otherwise `clashes` gets the numbers of the columns that both have changed. is_lost: a condition on the step `s`.
+    Otherwise `clashes` gets the numbers of the other columns that have changed. is_lost: a condition on the step `s`.
     """
     if (key := steps.key) is None:
         return
-
-    def clash(it: Column) -> str:
-        present, wrong = (text_of(row, [f"{it.name}{it.cast}"]) for row in ("t", "(s.new)"))
-        return (
-            f"CASE WHEN NOT {same_bytes('(s.old)', '(s.new)', [it.name])} AND {present} <> {wrong} THEN {it.number} END"
-        )
-
+    changes = {
+        it: "{} <> {}".format(*(text_of(row, [f"{it.name}{it.cast}"]) for row in ("t", "(s.new)")))
+        for it in steps.reverted
+    }
+    added = {it: f"format('%L', t.{it.name}) <> {literal(it.initial)}" for it in _read_added(live, steps)}
+    clashes = (
+        f"CASE WHEN {differs} THEN {it.number} END"
+        for it, differs in (*changes.items(), *added.items())
+        if it.name not in steps.kept
+    )
     # A later writer that changed nothing has confirmed the mistake's values.
-    differences = [f"{steps.image('t')} <> {steps.became}"]
-    differences += (f"format('%L', t.{it.name}) <> {literal(it.initial)}" for it in _read_added(live, steps))
     present = f"""
-        SELECT t.ctid AS place, {" OR ".join(differences)} AS differs,
-          array_remove(ARRAY[{", ".join(map(clash, steps.reverted))}]::int2[], NULL) AS clashes
+        SELECT t.ctid AS place, {" OR ".join([f"{steps.image('t')} <> {steps.became}", *added.values()])} AS differs,
+          array_remove(ARRAY[{", ".join(clashes)}]::int2[], NULL) AS clashes
         FROM ONLY {steps.table.name} t WHERE {equal("t", key.columns, key.operators, "(s.new)", key.columns)}
-        OFFSET 0 FOR UPDATE
+        OFFSET 0 {"FOR UPDATE" * bool(steps.kept)}
     """
-    # Two steps can claim one row if the key is younger than the mistake.
+    is_free = f"CASE WHEN t.clashes = '{{}}' THEN t.place = {heir(steps)} END" if steps.kept else "false"
     with linear_joins(live):
         live.run(f"""
             UPDATE {steps.name} s SET clashes = found.clashes, is_merged = is_free, place = CASE WHEN is_free THEN found.place END
             FROM (
-              SELECT s.id, t.place, t.clashes, t.clashes = '{{}}' AND count(*) OVER (PARTITION BY t.place) = 1 AS is_free
-              FROM {steps.name} s, LATERAL ({present}) t
+              SELECT s.id, t.place, t.clashes, ({is_free}) IS TRUE AS is_free FROM {steps.name} s, LATERAL ({present}) t
               WHERE {is_lost} AND s.was IS NOT NULL AND t.differs
                 AND NOT EXISTS (SELECT FROM {steps.name} o WHERE o.place = t.place OFFSET 0)
+              OFFSET 0
             ) found WHERE s.id = found.id AND {is_lost}
         """)
 

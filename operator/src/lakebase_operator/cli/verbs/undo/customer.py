@@ -37,6 +37,7 @@ from lakebase_operator.cli.verbs.undo.steps import (
 )
 from lakebase_operator.cli.verbs.undo.tables import read_hidden, read_uniques
 from lakebase_operator.cli.verbs.undo.timeline import find_timeline
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, written
 from lakebase_operator.postgres.psql import Session, literal
@@ -148,8 +149,8 @@ def take_back_between(
         return settle(present, [Stage(plan, records)], outcome) if plan else outcome
 
 
-def customer_text(outcome: CustomerOutcome, command: str, *, applies: bool) -> str:
-    """command: the words that begin a `revert` on the same lakebase."""
+def customer_text(outcome: CustomerOutcome, command: Commands, choices: Choices) -> str:
+    """Returns what the command prints."""
     lines: list[str] = []
     for heading, tables in (("Rows are chosen:", outcome.chosen_tables), ("Left out:", outcome.other_tables)):
         names = defaultdict[str, list[str]](list)
@@ -160,7 +161,7 @@ def customer_text(outcome: CustomerOutcome, command: str, *, applies: bool) -> s
     if not outcome.tables:
         return "\n".join([*lines, "These rows are as they were at that moment, so nothing was changed."])
     heading = f"These rows of {printable(outcome.database.encode())} have changed since that moment:"
-    lines.append(outcome_text(outcome, command, applies=applies, heading=heading, schema=outcome.schema))
+    lines.append(outcome_text(outcome, command, choices, heading=heading, schema=outcome.schema))
     if outcome.shared_rows:
         lines.append(
             f"Other customers have a part in {outcome.shared_rows:,} of the skipped rows. "

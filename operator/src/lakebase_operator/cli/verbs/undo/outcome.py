@@ -4,9 +4,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
+from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.review import SampleRow, read_samples, sample_text
 from lakebase_operator.cli.verbs.undo.sessions import as_hex, from_hex, readable
-from lakebase_operator.cli.verbs.undo.steps import Steps, count_steps
+from lakebase_operator.cli.verbs.undo.steps import Steps, count_steps, same_bytes
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.postgres.psql import Session
 
@@ -48,6 +50,8 @@ class TableOutcome:
     """Those that both the mistake and a later transaction have changed in a row."""
     sample_rows: tuple[SampleRow, ...] = ()
     """In a preview, up to five of `rows`."""
+    keepable_columns: tuple[str, ...] = ()
+    """Those that later writes have changed in rows that could go back with `--keep-column`."""
 
 
 @dataclass(frozen=True)
@@ -86,7 +90,9 @@ def read_outcome(live: Session, steps: Steps, transaction: int | None, *, with_s
     if not live.holds(f"(SELECT count(*) {stuck}) = {steps.work.conflicts}"):
         steps = count_steps(live, steps)
     work, columns = steps.work, steps.table.columns
-    clashes = live.run(f"SELECT DISTINCT unnest(clashes) {stuck}") if work.conflicts else []
+    changes = _read_changes(live, steps) if work.conflicts else []
+    clashes = {number for wrong, later in changes for number in wrong & later}
+    keepable = keepable_columns(changes) if steps.table.file == steps.then.file else ()
     return TableOutcome(
         readable(steps.table.name),
         work.rows,
@@ -95,9 +101,33 @@ def read_outcome(live: Session, steps: Steps, transaction: int | None, *, with_s
         transaction,
         work.updates,
         tuple(readable(it.name) for it in columns if it.name in work.columns and not it.is_generated),
-        tuple(readable(it.name) for it in columns if str(it.number) in clashes),
+        tuple(readable(it.name) for it in columns if it.number in clashes),
         read_samples(live, steps) if with_samples else (),
+        tuple(readable(it.name) for it in columns if it.number in keepable),
     )
+
+
+def keepable_columns(changes: Sequence[tuple[set[int], set[int]]]) -> set[int]:
+    """Returns the columns that `--keep-column` would have to name. changes: the mistake's and the later ones, for each row.
+
+    A column that the mistake has changed too is among them only if every later write has changed it, as with `updated_at`.
+    """
+    always = set[int].intersection(*(later for _, later in changes)) if changes else set[int]()
+    needed = {number for wrong, _ in changes for number in wrong} - always
+    return {number for wrong, later in changes if wrong - later and not later & needed for number in later}
+
+
+def _read_changes(live: Session, steps: Steps) -> list[tuple[set[int], set[int]]]:
+    """Returns the distinct `changes` of `keepable_columns`."""
+    wrong = (
+        f"CASE WHEN NOT {same_bytes('(s.old)', '(s.new)', [it.name])} THEN {it.number} END" for it in steps.reverted
+    )
+    lines = live.run(f"""
+        SELECT DISTINCT array_to_string(ARRAY[{", ".join(wrong)}]::int2[], ' '), array_to_string(clashes, ' ')
+        FROM {steps.name} s WHERE conflict IS NOT NULL AND clashes <> '{{}}'
+    """)
+    pairs = (line.split("|") for line in lines)
+    return [(set(map(int, wrong.split())), set(map(int, later.split()))) for wrong, later in pairs]
 
 
 def _read_conflicts(live: Session, steps: Steps) -> tuple[Conflict, ...]:
@@ -112,12 +142,9 @@ def _read_conflicts(live: Session, steps: Steps) -> tuple[Conflict, ...]:
     return tuple(Conflict(reason, before or None, after or None) for reason, before, after in fields)
 
 
-def outcome_text(outcome: Outcome, command: str, *, applies: bool, heading: str = "", schema: str = "") -> str:
-    """command: the words that begin a `revert` on the same lakebase.
-
-    heading, schema: the first line and the schema of the conflicts, if the mistake is no transaction.
-    """
-    lines: list[str] = []
+def outcome_text(outcome: Outcome, command: Commands, choices: Choices, heading: str = "", schema: str = "") -> str:
+    """heading, schema: the first line and the schema of the conflicts, if the mistake is no transaction."""
+    lines, applies = list[str](), choices.applies
     for transaction, tables in groupby(outcome.tables, lambda table: table.transaction):
         lines.append(
             heading or f"Transaction {transaction} changed these tables of {printable(outcome.database.encode())}:"
@@ -130,9 +157,9 @@ def outcome_text(outcome: Outcome, command: str, *, applies: bool, heading: str 
         lines.append(
             f"{'They' if len(outcome.transactions) > 1 else 'It'} also ran DDL, which changed {', '.join(outcome.catalogs)}."
         )
-    lines.append(_STAYS)
+    lines += [*_keeping_lines(outcome, command, choices), _STAYS]
     if outcome.reverted_by is not None:
-        again = f"{command} {outcome.reverted_by}"
+        again = command("revert", outcome.reverted_by)
         lines.append(f"The revert was committed as transaction {outcome.reverted_by}. To undo it, run `{again}`.")
         if outcome.conflicts:
             lines.append(
@@ -141,7 +168,7 @@ def outcome_text(outcome: Outcome, command: str, *, applies: bool, heading: str 
     elif not applies and outcome.rows:
         lines.append(f"Nothing was changed. To revert, add --apply{' --skip-conflicts' * bool(outcome.conflicts)}.")
     elif not applies:
-        lines.append("Nothing was changed. No row is free of conflicts, so correct the rows by hand.")
+        lines.append("Nothing was changed. No row is free of conflicts.")
     if outcome.statements:
         lines.append(
             "Restored rows have numbers that their sequences would hand out again. To prevent duplicate keys, run:"
@@ -154,7 +181,7 @@ def why_not_applied(outcome: Outcome, schema: str = "") -> str:
     """Returns the error for an `--apply` that has changed nothing. schema: as for `outcome_text`."""
     advice = "add --skip-conflicts to revert the other rows"
     if not outcome.rows:
-        advice = "no row is free of conflicts, so correct the rows by hand"
+        advice = "no row is free of conflicts"
     views = dict.fromkeys(
         f"{schema or f'recovered_{it.transaction}'}.conflicts" for it in outcome.tables if it.conflicts
     )
@@ -178,11 +205,26 @@ def _table_lines(table: TableOutcome, outcome: Outcome, view: str) -> list[str]:
             f"    and {table.conflicts - _SHOWN_MAX:,} more{f' (--json lists up to {_LISTED_MAX:,})' * (not view)}"
         )
     if table.conflicting_columns and not view:
-        # Keeping the only column that the mistake has changed would leave nothing to revert.
-        has_others = len({*table.columns, *table.conflicting_columns}) > 1
-        advice = " With --keep-column, a column keeps its present values." * has_others
-        lines.append(f"    Later transactions also changed {_columns(table.conflicting_columns)}.{advice}")
+        lines.append(f"    Later transactions also changed {_columns(table.conflicting_columns)}.")
     return lines
+
+
+def _keeping_lines(outcome: Outcome, command: Commands, choices: Choices) -> list[str]:
+    """Returns the advice for the rows that `--keep-column` would let go back."""
+    names = list(dict.fromkeys(name for table in outcome.tables for name in table.keepable_columns))
+    if not names or not outcome.transactions:
+        return []
+    wrong = [name for name in names if any(name in (*it.columns, *it.conflicting_columns) for it in outcome.tables)]
+    options = [
+        *(f"--except={name}" for name in outcome.left_out),
+        *["--trust-owners"] * choices.trusts_owners,
+        *(f"--keep-column={name}" for name in (*choices.kept_columns, *names)),
+    ]
+    return [
+        f"Some rows have a conflict because later transactions changed {_columns(names)}. If those writes are harmless, run:",
+        f"  {command('revert', *outcome.transactions, *options)}",
+        *([f"The wrong values in {_columns(wrong)} then stay too, in all updated rows."] if wrong else []),
+    ]
 
 
 def _columns(names: Sequence[str]) -> str:

@@ -19,6 +19,8 @@ from lakebase_operator.cli.verbs.undo.changes import adopt_labels
 from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.customer import Customer, customer_text, take_back_customer
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
+from lakebase_operator.cli.verbs.undo.heirs import find_heirs
+from lakebase_operator.cli.verbs.undo.lineage import Lineage
 from lakebase_operator.cli.verbs.undo.logins import reserve_branch
 from lakebase_operator.cli.verbs.undo.mistakes import (
     Findings,
@@ -85,18 +87,18 @@ def revert(
         seconds=timeout,
         print_sql=_print_line if prints_sql else None,
     )
-    customer, command = Customer(tuple(conditions), to, before, database, takes_shared), target.command("revert")
+    customer, command = Customer(tuple(conditions), to, before, database, takes_shared), target.command
     if bool(transactions) == (customer != Customer(())):
         raise UsageError(
-            f"give either transactions, as in `{command} 81240`, "
-            f"or a moment and a condition, as in `{command} --to 14:05 --where 'tenant_id = 7'`"
+            f"give either transactions, as in `{command('revert', 81240)}`, "
+            f"or a moment and a condition, as in `{command('revert', '--to', '14:05', '--where', 'tenant_id = 7')}`"
         )
     if transactions:
         outcome, schema = take_back(target, person, transactions, choices), ""
-        text = outcome_text(outcome, command, applies=applies)
+        text = outcome_text(outcome, command, choices)
     else:
         outcome = take_back_customer(target, person, customer, choices)
-        text, schema = customer_text(outcome, command, applies=applies), outcome.schema
+        text, schema = customer_text(outcome, command, choices), outcome.schema
     if as_json:
         person.tell_json(outcome)
     else:
@@ -131,7 +133,7 @@ def take_back(target: Target, person: Person, transactions: Sequence[int], choic
         if kept and choices.applies:
             # Conflicts may yet stop this run, and the next one needs the same rows.
             branches.keep(kept.branch, KEPT_MINUTES)
-        _trace(present, mistakes, stages, notes)
+        _trace(present, Lineage(person, target, own.name if own else ""), mistakes, stages, notes)
         outcome = settle(present, [it for it in stages if it.plan], _empty_outcome(mistakes, choices))
         if kept and outcome.reverted_by is not None:
             branches.delete(kept.branch)
@@ -239,7 +241,7 @@ def _find_timelines(target: Target, person: Person, transactions: Sequence[int])
     """Returns the latest commit first. Subtransactions count as their parent."""
     if not 0 < len(set(transactions)) <= _TRANSACTIONS_MAX:
         raise CommandFailed(
-            f"give 1 to {_TRANSACTIONS_MAX} transactions: `{target.command('history')} --table TABLE` lists those of a table"
+            f"give 1 to {_TRANSACTIONS_MAX} transactions: `{target.command('history --table TABLE')}` lists those of a table"
         )
     timelines: dict[int, Timeline] = {}
     for transaction in dict.fromkeys(transactions):
@@ -310,8 +312,10 @@ def _why_nothing(mistake: Mistake, reverted_by: int | None) -> str:
     return f"transaction {xid} changed no rows that can be reverted{ddl}"
 
 
-def _trace(present: Present, mistakes: Sequence[Mistake], stages: Sequence[Stage], notes: Sequence[Note]) -> None:
-    """Finds out which later writers have only carried rows over."""
+def _trace(
+    present: Present, lineage: Lineage, mistakes: Sequence[Mistake], stages: Sequence[Stage], notes: Sequence[Note]
+) -> None:
+    """Finds out which later writers have only carried rows over, and where the others have left them."""
     reverts = {(it.relation, xid): parse_lsn(it.commit_lsn) for it in notes for xid in it.writers}
     standing = (it for it in notes if latest_note(notes, it.transaction, it.relation) is it)
     reverts |= {(it.relation, it.transaction): parse_lsn(it.commit_lsn) for it in standing}
@@ -319,6 +323,7 @@ def _trace(present: Present, mistakes: Sequence[Mistake], stages: Sequence[Stage
         later = {it.timeline.end.lsn: it.plan for it in mistakes[:number]}
         person, superuser, live, seconds = present.person, present.superuser, present.live, present.choices.seconds
         Tracer(person, mistake.timeline, superuser, live, reverts, later, seconds).trace(stage.plan)
+        find_heirs(lineage, superuser, live, stage.plan, mistake.timeline.end.lsn)
 
 
 def _empty_outcome(mistakes: Sequence[Mistake], choices: Choices) -> Outcome:

@@ -27,6 +27,11 @@ def connect(shell: PrimaryShell, database: str, side: str) -> Session:
     return session
 
 
+def database_oid(session: Session) -> int:
+    """Returns the OID of a session's database."""
+    return int(session.run("SELECT oid FROM pg_database WHERE datname = current_database()")[0])
+
+
 def copy_rows(
     source: Session, query: str, destination: Session, table: str, show: Callable[[int], None] | None = None
 ) -> None:

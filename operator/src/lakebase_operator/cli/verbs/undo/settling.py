@@ -12,6 +12,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.undo import conflicts, review
 from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
+from lakebase_operator.cli.verbs.undo.heirs import create_heirs, note_returned
 from lakebase_operator.cli.verbs.undo.logins import Confined, owners_session, read_owners, refuse_side_effects
 from lakebase_operator.cli.verbs.undo.outcome import Outcome, read_outcome
 from lakebase_operator.cli.verbs.undo.records import Records
@@ -102,6 +103,7 @@ def open_present(
         # One transaction, so that nothing of an owner's code is committed before `refuse_side_effects` has seen it.
         live.run(f"BEGIN; {_SETTINGS}")
         create_traces(live)
+        create_heirs(live)
         present = Present(person, superuser, live, owners, effect, choices)
         if also:
             _check_owners(present, also)
@@ -157,7 +159,7 @@ def _take_back(
     plan: list[Steps] = []
     for steps in stage.plan:
         with present.working_on(steps, "comparing"):
-            locate(present.live, steps, whole_rows=present.choices.whole_rows)
+            locate(present.live, steps)
             plan.append(count_steps(present.live, steps))
     results = _write(present, plan, keys)
     for steps, result in results.items():
@@ -165,6 +167,7 @@ def _take_back(
             assert stage.records.end is not None, "only transactions come in several stages"
             writers = [*result.writers, *(() if other.added else result.mergers)]
             note_carriers(present.live, other, dict.fromkeys(writers, stage.records.end.lsn))
+            note_returned(present.live, other, stage.records.end.xid, result.writers)
     return results
 
 

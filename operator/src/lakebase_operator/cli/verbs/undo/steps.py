@@ -41,7 +41,7 @@ class Work:
     inserts: int
     conflicts: int
     later_writes: int
-    """How many of the updates keep a later transaction's change of other columns."""
+    """How many of the updates keep a later transaction's change of kept columns."""
     columns: tuple[str, ...]
     """Those that the updates change."""
 

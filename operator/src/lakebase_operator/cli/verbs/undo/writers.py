@@ -19,7 +19,7 @@ from lakebase_operator.cli.verbs.undo.changes import adopt_labels, open_reader
 from lakebase_operator.cli.verbs.undo.columns import find_changed_rows, merge_rows
 from lakebase_operator.cli.verbs.undo.logins import Confined
 from lakebase_operator.cli.verbs.undo.past import past_branches
-from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
+from lakebase_operator.cli.verbs.undo.sessions import copy_rows, database_oid, readable
 from lakebase_operator.cli.verbs.undo.steps import Steps, equal, linear_joins, numbered
 from lakebase_operator.cli.verbs.undo.timeline import Timeline
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, written
@@ -122,10 +122,9 @@ class Tracer:
             and file != steps.then.file
             and not self.live.holds(f"EXISTS (SELECT FROM {rows} WHERE writer IN {steps.own})")
         ):
-            (database,) = self.superuser.run("SELECT oid FROM pg_database WHERE datname = current_database()")
             for xid, end in sorted(self.timeline.ends(others).items(), key=lambda it: (it[1].lsn, it[0]))[:1]:
                 try:
-                    if self.timeline.has_only_rewritten(end, int(database), oid):
+                    if self.timeline.has_only_rewritten(end, database_oid(self.superuser), oid):
                         carriers[xid] = end.lsn
                 except Unreadable as error:
                     self.person.remark(
@@ -183,11 +182,8 @@ class Tracer:
         return compared
 
 
-def locate(live: Confined, steps: Steps, *, whole_rows: bool) -> None:
-    """Sets the `place` of each step whose row is still the mistake's, and locks that row. The others get a conflict.
-
-    whole_rows: also if later transactions have changed only columns that the mistake did not change.
-    """
+def locate(live: Confined, steps: Steps) -> None:
+    """Sets the `place` of each step whose row is still the mistake's, and locks that row. The others get a conflict."""
     # Most rows still are where the mistake left them. Only a new file can have put another of its rows there.
     is_same = "true" if steps.table.file == steps.then.file else f"{steps.image('t')} = {steps.became}"
     # After a wait for a lock, the query may return a newer version.
@@ -208,12 +204,15 @@ def locate(live: Confined, steps: Steps, *, whole_rows: bool) -> None:
                 UPDATE {steps.name} s SET place = free.place FROM {lost} lost JOIN {free} free USING (image, copy)
                 WHERE s.id = lost.id AND {is_lost}
             """)
-        if not whole_rows:
-            find_changed_rows(live, steps, is_lost)
+        find_changed_rows(live, steps, is_lost)
+        is_unfollowed = bool(steps.kept) and steps.table.file != steps.then.file
+        reverted = ",".join(str(it.number) for it in steps.reverted)
         with linear_joins(live):
             live.run(f"""
                 UPDATE {steps.name} s SET conflict = 'a later transaction wrote the same values'
                   WHERE {is_lost} AND {steps.became} IN ({later});
+                UPDATE {steps.name} s SET conflict = 'its table was rewritten, so it may be another row with the same key'
+                  WHERE {is_lost} AND {is_unfollowed} AND NOT s.clashes && '{{{reverted}}}';
                 UPDATE {steps.name} s SET conflict = 'changed or deleted since' WHERE {is_lost};
                 ANALYZE {steps.name} (place, conflict)
             """)
