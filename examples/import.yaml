@@ -12,7 +12,7 @@ spec:
         volumeClaim:
           claimName: old-postgres # in the lakebase's namespace
           path: pgdata # the data directory within the volume
-      # Optional, both or neither: a database and its owner, created if missing, with a login in the Secret imported-app.
+      # Optional, both or neither: one of its databases and the owner, with a login in the Secret imported-app.
       # Without them there is no such Secret, and users connect with their existing passwords.
       database: app
       owner: app

@@ -74,9 +74,12 @@ def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_t
     with LocalLakebase(up=False, environment=keys) as second:
         verify = {"sql": f"select count(*) >= {len(before_request)} from acknowledged"}
         second.change(
-            bootstrap={"restore": {"from": f"file://{backups}"}},
+            bootstrap={"restore": {"from": f"file://{backups}", "database": "other", "owner": "other"}},
             backup={"to": {"url": f"file://{tmp_path}/later"}, "verify": verify},
         )
+        # Regression: `up` succeeded, and `dsn` led to a new, empty database.
+        assert "has no database other, but app (owner: app)" in second.up(check=False).stderr
+        second.change(bootstrap={"restore": {"from": f"file://{backups}"}})
         second.up()
 
         with second.connect() as connection:

@@ -123,6 +123,7 @@ def test_a_mistake_in_the_manifest_is_named_and_can_be_corrected() -> None:
 
         lakebase.change(postgres={})
         statements = ["create role ana login", "create database reports owner ana", "create tabel t (i int)"]
+        lakebase.change(databases=[{"name": "app", "owner": "app", "locale": "C"}])
         lakebase.change(bootstrap={"initdb": {"postInitSQL": statements}})
         refused = lakebase.up(check=False)
         assert refused.returncode == 1
@@ -132,6 +133,8 @@ def test_a_mistake_in_the_manifest_is_named_and_can_be_corrected() -> None:
         lakebase.up()
 
         with lakebase.connect() as connection:
+            # Regression: the entry's locale was ignored, since the bootstrap had created the database without it.
+            assert connection.execute("select datcollate from pg_database where datname = 'app'").fetchone() == ("C",)
             query = "select datname from pg_database where datdba = 'ana'::regrole"
             assert connection.execute(query).fetchall() == [("reports",)]
             assert connection.execute("select to_regclass('t') is not null").fetchone() == (True,)
@@ -142,6 +145,15 @@ def test_a_mistake_in_the_manifest_is_named_and_can_be_corrected() -> None:
         password = json.loads((lakebase.directory.secrets / "superuser.json").read_text())["password"]
         with psycopg.connect(lakebase.dsn(), user="postgres", password=password) as connection:
             assert connection.execute("show is_superuser").fetchone() == ("on",)
+
+        # As in a lakebase whose declared locale an earlier release has ignored.
+        lakebase.administer("demo-0", "psql", "--command=update pg_database set datctype = 'C.UTF-8'", "postgres")
+        lakebase.change(paused=True)
+        lakebase.up()
+        lakebase.change(paused=False)
+        lakebase.up()
+        lakebase.wait_status("the warning", lambda status: status.reason("LocaleDiffers"))
+        assert "app was created with LC_CTYPE C.UTF-8, not C" in lakebase.up().stdout
 
         lakebase.change(bootstrap={"initdb": {"postInitSQL": []}})
         late = lakebase.up(check=False)

@@ -25,6 +25,7 @@ from lakebase_testing.local import LocalLakebase, time_of_first_write
 from lakebase_testing.page_service import storage_url
 from lakebase_testing.postgres import StockServer, base_backup
 from lakebase_testing.s3 import s3_url
+from lakebase_testing.sort_order import AS_ENGLISH, SWEDISH, WORDS, missed_words
 from lakebase_testing.waiting import wait_for
 
 
@@ -182,13 +183,15 @@ class Imported:
 
 @pytest.fixture(scope="module")
 def imported() -> Iterator[Imported]:
-    """The second of its two tests deletes it."""
+    """The last of its tests deletes it."""
     server = StockServer.create(scratch("brought"), base_backup())
     server.start()
     with server.connect() as connection:
         connection.execute("create role shop login password 'sesame'")
-        connection.execute("create database shop owner shop")
+        connection.execute(f"create database shop owner shop {SWEDISH}".encode())
     with server.connect("shop") as connection:
+        connection.execute(WORDS)
+        connection.execute(AS_ENGLISH)
         connection.execute("create table goods as select generate_series(1, 1000) i")
         connection.execute("alter table goods owner to shop")
         connection.execute("create unlogged table carts as select 1")
@@ -215,6 +218,13 @@ def test_an_existing_database_is_brought_along(imported: Imported) -> None:
         assert connection.execute("select count(*) from goods").fetchone() == (1001,)
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         psycopg.connect(imported.dsn("wrong"))
+
+
+@pytest.mark.promise("Indexes of another sort order are rebuilt")
+def test_an_import_rebuilds_the_indexes_of_another_sort_order(imported: Imported) -> None:
+    """Regression: `up` succeeded, and lookups by the primary key missed half of the rows."""
+    with psycopg.connect(imported.dsn(), autocommit=True) as connection:
+        assert missed_words(connection) == 0
 
 
 @pytest.mark.promise("Pages are kept in the given bucket, and `down --delete-data` removes them")

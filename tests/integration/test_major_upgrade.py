@@ -52,6 +52,7 @@ create table news (title text, name text, words tsvector generated always as (to
 insert into news select 'Ärger ' || i, U&'\\A7CB' from generate_series(1, 500) i;
 create index on news using gin (to_tsvector('simple', title));
 create index on news (lower(name));
+create materialized view all_words as select words from news;
 """
 """For a database of the built-in provider. U+A7CB has a lower case since Unicode 16."""
 SEARCHES = (
@@ -232,14 +233,11 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
     assert (inserters.errors, major(lakebase), contents(lakebase)) == ([], 18, before)
     wait_for("the pooler to name 18", lambda: announced(pooler) == 18)
     assert "Now set `majorVersion: 18`" in said
-    rehearsed, upgraded = re.findall(r"-- in the database texts\n((?:  .*\n)+)", said)
-    assert (rehearsed, found_texts(lakebase)) == (upgraded, [0] * len(SEARCHES))
+    assert found_texts(lakebase) == [500] * len(SEARCHES)
+    assert said.count("-- in the database texts\n  REFRESH MATERIALIZED VIEW public.all_words;") == 2
     with in_texts(lakebase) as connection:
-        for statement in upgraded.splitlines():
-            connection.execute(statement.encode())
         assert published.ids()
         wait_for("every row of the publisher", lambda: published.ids() <= stored_ids(connection))
-    assert found_texts(lakebase) == [500] * len(SEARCHES)
     assert (major(old_branch), contents(old_branch)) == (17, before)
     with lakebase.connect() as connection:
         assert inserters.ids() <= stored_ids(connection)

@@ -6,22 +6,25 @@
 from collections.abc import Iterator
 from contextlib import closing
 
+import psycopg
 import pytest
 
 from lakebase_operator.platform.local import procfs
 from lakebase_testing.clients import create_table
 from lakebase_testing.local import LocalLakebase, load, time_of_first_write
+from lakebase_testing.sort_order import AS_ENGLISH, SWEDISH, WORDS, missed_words
+from lakebase_testing.waiting import wait_for
 
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """Its first primary was killed in the middle of a load, and had a database with the collation of an earlier ICU."""
     with LocalLakebase() as started:
-        for statement in (
-            "CREATE DATABASE german TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de' LOCALE 'C'",
-            "UPDATE pg_database SET datcollversion = '1.0' WHERE datname = 'german'",
+        for database, statement in (
+            ("postgres", f"CREATE DATABASE words {SWEDISH}"),
+            ("words", WORDS + AS_ENGLISH),
         ):
-            started.administer("demo-0", "psql", "--no-psqlrc", f"--command={statement}", "postgres")
+            started.administer("demo-0", "psql", "--no-psqlrc", f"--command={statement}", database)
         with closing(started.connect()) as loading:
             loading.execute("BEGIN")
             loading.execute(
@@ -35,16 +38,12 @@ def lakebase() -> Iterator[LocalLakebase]:
         yield started
 
 
-@pytest.mark.promise("The status warns of indexes that were built with another sort order")
-def test_the_status_warns_of_outdated_collations_after_a_failover(lakebase: LocalLakebase) -> None:
+@pytest.mark.promise("Indexes of another sort order are rebuilt")
+def test_the_next_primary_rebuilds_the_indexes_of_an_outdated_collation(lakebase: LocalLakebase) -> None:
     """The operator checks each new primary, since its image may have another version of ICU or glibc."""
-    status = lakebase.wait_status("the condition", lambda status: status.reason("SortOrderChanged"))
-
-    warning = status.reason("SortOrderChanged")
-    assert warning is not None
-    assert "indexes of german were built" in warning.message
-    with lakebase.connect() as connection:
-        assert connection.execute("SELECT 1").fetchone() == (1,)
+    with psycopg.connect(lakebase.dsn(), dbname="words", autocommit=True) as connection:
+        wait_for("the rebuild", lambda: missed_words(connection) == 0)
+    lakebase.wait_status("the condition to end", lambda status: not status.reason("SortOrderChanged"))
 
 
 @pytest.mark.promise("A killed primary without a replica starts again from storage, and no commit is lost")

@@ -239,6 +239,20 @@ def test_schemas_and_extensions_follow_the_entry_and_take_no_data_along(scene: S
     assert scene.sql(query, "store") == []
 
 
+def test_a_database_gets_its_locale_or_its_entry_fails(scene: Scene) -> None:
+    """Regression: another locale than that of an existing database was ignored. The rest of the entry still applies."""
+    icu = {"localeProvider": "icu", "icuLocale": "sv_SE", "icuRules": "&b < a", "encoding": "utf-8"}
+    keys = {"owner": "ida", "localeCollate": "POSIX", "localeCType": "C.utf8", **icu}
+
+    for _ in ("created", "compared"):
+        assert scene.apply(role("ida"), database("nordic", **keys)) == {}
+    assert scene.sql("SELECT 'z' < 'ä', 'b' < 'a'", "nordic") == [(True, True)]
+
+    problems = scene.apply(database("nordic", **(keys | {"icuLocale": "de"}), schemas=[{"name": "s"}]))
+    assert "nordic was created with ICU_LOCALE sv-SE, not de, which cannot change" in problems["database nordic"]
+    assert scene.sql("SELECT to_regnamespace('s')::text", "nordic") == [("s",)]
+
+
 def test_an_extension_that_fails_stops_no_other(scene: Scene) -> None:
     """Regression: after a wrong name, the remaining extensions were not created."""
     extensions = [{"name": "ltree", "version": "0"}, {"name": "no'such"}, {"name": "citext"}]

@@ -1,38 +1,114 @@
-"""Another version of ICU or glibc may sort text differently, so that index scans miss rows: the status must warn people."""
+"""Another version of ICU or glibc may sort text differently, so that index scans miss rows, on a stock PostgreSQL."""
 
-from lakebase_operator.postgres.connection import ask
+import shutil
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+
+from lakebase_operator.postgres.connection import DeclarationRefused, ask, session
+from lakebase_operator.postgres.declare.text_indexes import rebuild_all
 from lakebase_operator.postgres.inspect.collations import sorted_otherwise
 from lakebase_testing.environment import scratch
-from lakebase_testing.postgres import StockServer, base_backup
+from lakebase_testing.postgres import StockServer, base_backup, value
+from lakebase_testing.sort_order import AS_ENGLISH, SWEDISH, WORDS, missed_words
 
-MADE_BEFORE = "UPDATE pg_database SET datcollversion = '1.0' WHERE datname = 'german'"
 
-
-def test_databases_with_outdated_collations_of_indexes_are_found() -> None:
-    """The outdated collation is that of the database, or of an index. Collations without an index are many, and harmless."""
+@pytest.fixture(scope="module")
+def stock() -> Iterator[StockServer]:
+    """A stock server."""
     server = StockServer.create(scratch("sorted"), base_backup())
     server.start()
-    try:
-        with server.connect() as connection:
-            for name in ("german", "mixed"):
-                provider = "LOCALE_PROVIDER icu ICU_LOCALE 'de' LOCALE 'C'" if name == "german" else ""
-                connection.execute(f"CREATE DATABASE {name} TEMPLATE template0 {provider}".encode())
-        where = f"host=127.0.0.1 port={server.port} user=postgres"
+    yield server
+    server.stop()
+    shutil.rmtree(server.directory)
 
-        def found() -> tuple[str, ...]:
-            return sorted_otherwise(lambda database, query: ask(where, database, query))
 
-        with server.connect("mixed") as connection:
-            connection.execute("UPDATE pg_collation SET collversion = '1.0' WHERE collname = 'de-x-icu'")
-            assert found() == ()
+@pytest.fixture
+def server(stock: StockServer) -> StockServer:
+    """Has a new database `shop` with `WORDS`."""
+    run(stock, "drop database if exists shop with (force)", "postgres")
+    run(stock, f"create database shop {SWEDISH}", "postgres")
+    run(stock, WORDS)
+    return stock
 
-            connection.execute('CREATE TABLE t (name text COLLATE "de-x-icu" PRIMARY KEY)')
-            assert found() == ("mixed",)
-            connection.execute(MADE_BEFORE)
-            assert found() == ("german", "mixed")
 
-            connection.execute('ALTER COLLATION "de-x-icu" REFRESH VERSION')
-            connection.execute("ALTER DATABASE german REFRESH COLLATION VERSION")
-            assert found() == ()
-    finally:
-        server.stop()
+def run(server: StockServer, statements: str, database: str = "shop") -> None:
+    """Runs statements in a new session."""
+    with server.connect(database) as connection:
+        connection.execute(statements.encode())
+
+
+def outdated(server: StockServer) -> tuple[str, ...]:
+    """The databases that the operator's check finds."""
+    return sorted_otherwise(partial(ask, server.dsn()))
+
+
+def rebuild(server: StockServer) -> None:
+    """Rebuilds as at a first start."""
+    rebuild_all(partial(session, server.dsn()), is_upgraded=False)
+
+
+def test_an_outdated_collation_counts_only_if_it_is_used(server: StockServer) -> None:
+    """Unused collations are many, and harmless."""
+    run(server, "update pg_collation set collversion = '1.0' where collname = 'de-x-icu'")
+    assert outdated(server) == ()
+
+    run(server, 'create table t (name text collate "de-x-icu" primary key)')
+    assert outdated(server) == ("shop",)
+
+    rebuild(server)
+    assert outdated(server) == ()
+
+
+@pytest.mark.parametrize("version", ["'1.0'", "null"])
+def test_every_index_that_compares_text_is_rebuilt(server: StockServer, version: str) -> None:
+    """Some do so without naming a collation. PostgreSQL on Alpine Linux records no version."""
+    others = """
+        create extension amcheck;
+        create type pair as (word text, n int);
+        create table mixed as select length(word) n, word, to_jsonb(word) doc, (word, 1)::pair pair from words;
+        create index on mixed (doc); create index on mixed (pair); create index on mixed (n) where word < 'p';
+        create index on mixed ((word < 'p')); create index numbers on mixed (n);
+    """
+    run(server, others)
+    run(server, f"{AS_ENGLISH}; update pg_database set datcollversion = {version} where datname = 'shop'")
+    with server.connect("shop") as connection:
+        assert missed_words(connection) > 0
+        file_of_numbers = value(connection, "select pg_relation_filenode('numbers')")
+
+        rebuild(server)
+
+        assert (missed_words(connection), outdated(server)) == (0, ())
+        connection.execute("select bt_index_check(indexrelid, true) from pg_index where indrelid = 'mixed'::regclass")
+        assert value(connection, "select pg_relation_filenode('numbers')") == file_of_numbers
+
+
+def test_duplicates_are_refused_until_they_are_deleted(server: StockServer) -> None:
+    """The outdated key has admitted them."""
+    run(server, AS_ENGLISH)
+    run(server, "insert into words select word from words on conflict do nothing")
+
+    with pytest.raises(DeclarationRefused, match=r"the index public\.words_pkey in the database shop cannot be"):
+        rebuild(server)
+    assert outdated(server) == ("shop",)
+
+    run(server, 'delete from words where ctid not in (select min(ctid) from words group by word collate "C")')
+    rebuild(server)
+
+
+def test_rows_that_now_belong_in_another_partition_are_refused(server: StockServer) -> None:
+    """Queries would look for them only there."""
+    parted = """
+        create table parted (word text) partition by range (word);
+        create table early partition of parted for values from (minvalue) to ('p');
+        create table late partition of parted default;
+        insert into parted values ('a'), ('ä'), ('ö'), ('z');
+    """
+    run(server, parted + AS_ENGLISH)
+
+    with pytest.raises(DeclarationRefused, match=r"2 rows of public\.late in the database shop now belong in another"):
+        rebuild(server)
+
+    run(server, "with moved as (delete from late returning *) insert into parted table moved")
+    rebuild(server)

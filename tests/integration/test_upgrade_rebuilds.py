@@ -1,4 +1,4 @@
-"""Which objects `upgrade` names for a rebuild, by the kind of database. `test_major_upgrade.py` shows the cure."""
+"""Which objects an upgrade rebuilds, by the kind of database. `test_major_upgrade.py` shows the cure."""
 
 import shutil
 from collections.abc import Iterator
@@ -6,8 +6,9 @@ from functools import partial
 
 import pytest
 
-from lakebase_operator.cli.verbs.upgrade_rebuilds import rebuilds
-from lakebase_operator.postgres.connection import ask
+from lakebase_operator.postgres.connection import ask, session
+from lakebase_operator.postgres.declare.text_indexes import rebuild_all
+from lakebase_operator.postgres.inspect.upgraded_text import stored_values
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
 
@@ -35,13 +36,12 @@ create table stored (title text, own tsvector, made tsvector generated always as
 create materialized view summary as select own from stored;
 """
 ALWAYS = {"lowered_by_unicode", "normalized"}
-SEARCH = {'"Search; all"', "of_json", "wrapped", "trigrams", "of_all_parts", "paths"}
+SEARCH = {'"Search; all"', "of_json", "wrapped", "trigrams", "part_title_idx", "paths", "stored"}
 STORED = [
-    "UPDATE ONLY public.stored SET title = title WHERE made::text IS DISTINCT FROM "
-    "(to_tsvector('simple'::regconfig, title))::text COLLATE \"C\";",
     "-- compute the column own of public.stored again, as your trigger or application does",
     "REFRESH MATERIALIZED VIEW public.summary;",
 ]
+FILES = "select oid::regclass::text, relfilenode from pg_class where relnamespace = 'public'::regnamespace"
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +54,7 @@ def server() -> Iterator[StockServer]:
     shutil.rmtree(server.directory)
 
 
-@pytest.mark.promise("An upgrade names the indexes and columns that have to be rebuilt")
+@pytest.mark.promise("An upgrade rebuilds the indexes and generated columns that PostgreSQL 18 computes differently")
 @pytest.mark.parametrize(
     ("locale", "indexes", "others"),
     [
@@ -69,30 +69,38 @@ def server() -> Iterator[StockServer]:
         ),
     ],
 )
-def test_only_what_depends_on_a_changed_rule_is_named(
+def test_only_what_depends_on_a_changed_rule_is_rebuilt(
     server: StockServer, locale: str, indexes: set[str], others: list[str]
 ) -> None:
-    """The expected names follow the release notes of 18. PostgreSQL accepts each statement."""
+    """The expected names follow the release notes of 18."""
     with server.connect() as connection:
         connection.execute("drop database if exists shop with (force)")
         connection.execute(f"create database shop template template0 {locale}".encode())
     with server.connect("shop") as connection:
         connection.execute(SCHEMA)
+        before = set(connection.execute(FILES))
 
-        found = rebuilds(partial(ask, server.dsn()))
+        rebuild_all(partial(session, server.dsn()), is_upgraded=True)
 
-        assert found == {"shop": [*others, *sorted(f"REINDEX INDEX CONCURRENTLY public.{it};" for it in indexes)]}
-        for statement in found["shop"]:
-            connection.execute(statement.encode())
+        assert {name for name, _ in before - set(connection.execute(FILES))} == indexes
+        assert stored_values(partial(ask, server.dsn())).get("shop", []) == others
 
 
-def test_indexes_of_an_outdated_collation_are_named(server: StockServer) -> None:
-    """The two majors may use different versions of ICU. An exclusion constraint cannot be rebuilt concurrently."""
+def test_a_generated_column_is_computed_as_the_owner_of_its_table(server: StockServer) -> None:
+    """The superuser must not run an owner's function. Neither a policy nor a publication may prevent the upgrade."""
     with server.connect() as connection:
-        connection.execute('create table t (i int primary key, name text collate "de-x-icu", exclude (name with =))')
-        connection.execute("update pg_collation set collversion = '1.0' where collname = 'de-x-icu'")
+        connection.execute("""
+            create role ana;
+            create function who(text) returns text immutable language plpgsql as $$
+                begin return normalize(current_user || $1 || current_setting('application_name')); end$$;
+            create table notes (body text, made text generated always as (who(body)) stored) partition by list (body);
+            create table all_notes partition of notes default;
+            insert into notes values (' in ');
+            create publication everything for all tables;
+            alter table all_notes owner to ana, enable row level security, force row level security;
+        """)
 
-        found = rebuilds(partial(ask, server.dsn()))
+        rebuild_all(partial(session, server.dsn()), is_upgraded=True)
 
-        assert found["postgres"] == ["REINDEX INDEX public.t_name_excl;"]
-        connection.execute("drop table t")
+        assert connection.execute("select made from notes").fetchall() == [("ana in lakebase-operator",)]
+        connection.execute("drop table notes")

@@ -323,6 +323,48 @@ spec:
                         - message: 'PostgreSQL uses it itself: write another'
                           rule: '!(self in [''postgres'', ''template0'', ''template1'']) && !self.startsWith(''pg_'')'
                         default: app
+                      encoding:
+                        maxLength: 200
+                        minLength: 1
+                        type: string
+                        description: 'The encoding of this database. Unset: `UTF8`.'
+                      locale:
+                        maxLength: 200
+                        minLength: 1
+                        type: string
+                        description: 'The locale of this database. Unset: `C.UTF-8`. Each entry of `spec.databases` has its own.'
+                      localeProvider:
+                        description: The library that sorts text.
+                        enum:
+                        - libc
+                        - icu
+                        - builtin
+                        type: string
+                      localeCollate:
+                        maxLength: 200
+                        minLength: 1
+                        type: string
+                        description: The C library's locale for sorting, in place of `locale`.
+                      localeCType:
+                        maxLength: 200
+                        minLength: 1
+                        type: string
+                        description: The C library's locale for letters and their case, in place of `locale`.
+                      icuLocale:
+                        maxLength: 200
+                        minLength: 1
+                        type: string
+                        description: 'With `localeProvider: icu`: a locale such as `de-DE`.'
+                      icuRules:
+                        maxLength: 2000
+                        minLength: 1
+                        type: string
+                        description: 'With `localeProvider: icu`: further rules for sorting.'
+                      builtinLocale:
+                        maxLength: 200
+                        minLength: 1
+                        type: string
+                        description: 'With `localeProvider: builtin`: a locale such as `C.UTF-8`.'
                       postInitSQL:
                         description: SQL statements that the superuser runs once in the new database. The objects that they create belong
                           to the superuser, unless the first statement is `SET ROLE` to the owner.
@@ -374,9 +416,9 @@ spec:
                         x-kubernetes-validations:
                         - message: 'PostgreSQL uses it itself: write another'
                           rule: '!(self in [''postgres'', ''template0'', ''template1'']) && !self.startsWith(''pg_'')'
-                        description: 'The user that applications connect as; set it together with `database`. The operator creates both
-                          if they are missing, and sets the user''s password. Unset: no user is created, and the imported users keep
-                          their passwords.'
+                        description: 'The user that applications connect as; set it together with `database`. The operator sets the
+                          user''s password, and creates the user if it is missing, but the database only if the data has no other. Unset:
+                          no user is created, and the imported users keep their passwords.'
                     required:
                     - from
                     type: object
@@ -441,6 +483,7 @@ spec:
                         description: Copy all layers before the lakebase starts, so that page servers never get the backup's credentials.
                         type: boolean
                       database:
+                        description: The application's database in the backup.
                         maxLength: 63
                         pattern: ^[a-z_][a-z0-9_]{0,62}$
                         type: string
@@ -596,17 +639,49 @@ spec:
                       maxLength: 63
                       minLength: 1
                       type: string
-                      description: 'Read only when the database is created. Unset: `template1`, or `template0` with `encoding` or `locale`.'
+                      description: 'Read only when the database is created. Unset: `template1`, or `template0` with an encoding or a
+                        locale.'
                     encoding:
                       maxLength: 63
                       minLength: 1
                       type: string
-                      description: Read only when the database is created.
+                      description: 'Like the locale, it cannot change: the entry fails if the database has another one.'
                     locale:
                       maxLength: 63
                       minLength: 1
                       type: string
-                      description: Read only when the database is created.
+                    localeProvider:
+                      description: The library that sorts text.
+                      enum:
+                      - libc
+                      - icu
+                      - builtin
+                      type: string
+                    localeCollate:
+                      maxLength: 200
+                      minLength: 1
+                      type: string
+                      description: The C library's locale for sorting, in place of `locale`.
+                    localeCType:
+                      maxLength: 200
+                      minLength: 1
+                      type: string
+                      description: The C library's locale for letters and their case, in place of `locale`.
+                    icuLocale:
+                      maxLength: 200
+                      minLength: 1
+                      type: string
+                      description: 'With `localeProvider: icu`: a locale such as `de-DE`.'
+                    icuRules:
+                      maxLength: 2000
+                      minLength: 1
+                      type: string
+                      description: 'With `localeProvider: icu`: further rules for sorting.'
+                    builtinLocale:
+                      maxLength: 200
+                      minLength: 1
+                      type: string
+                      description: 'With `localeProvider: builtin`: a locale such as `C.UTF-8`.'
                     schemas:
                       items:
                         description: 'A schema. `ensure: absent` drops it only if it is empty.'
@@ -4587,12 +4662,12 @@ spec:
             == (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.number) ? oldSelf.spec.bootstrap.restore.number
             : 0)'
           message: 'spec.bootstrap.restore.number: it is read once, when the lakebase is made: leave it as it was'
-        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && self.status.bootstrap.logCreated)
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.declared) && self.status.bootstrap.declared)
             || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.database) ? self.spec.bootstrap.restore.database
             : '''') == (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.database) ? oldSelf.spec.bootstrap.restore.database
             : '''')'
           message: 'spec.bootstrap.restore.database: it is read once, when the lakebase is made: leave it as it was'
-        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && self.status.bootstrap.logCreated)
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.declared) && self.status.bootstrap.declared)
             || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.owner) ? self.spec.bootstrap.restore.owner : '''')
             == (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.owner) ? oldSelf.spec.bootstrap.restore.owner
             : '''')'

@@ -426,6 +426,8 @@ def test_changes_that_can_be_carried_out_are_taken() -> None:
     ("path", "value", "state", "is_taken"),
     [
         ("bootstrap.initdb.postInitSQL", ["select 1"], {"is_declared": False}, True),
+        ("bootstrap.initdb.locale", "C", {"is_declared": False}, True),
+        ("bootstrap.initdb.locale", "C", {}, False),
         ("bootstrap.initdb.database", "other", {"is_declared": False}, False),
         ("bootstrap.initdb.database", "other", {"is_declared": False, "is_made": False}, True),
         ("bootstrap", {"import": {"from": {"path": "/srv"}}}, {"is_declared": False, "is_made": False}, True),

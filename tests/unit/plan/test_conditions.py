@@ -28,6 +28,7 @@ from lakebase_operator.plan.model import (
     PointEndpoints,
     Result,
     StoreAnswer,
+    TextRules,
 )
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import CallProblem, ComputeReport, ComputeRole, LastReport, StorageTrouble
@@ -205,7 +206,8 @@ def with_pages_ahead(observed: Observed) -> Observed:
         (failing(OBSERVED, "demo-1", failed_starts=2), {"Degraded": "StartFails"}),
         (with_compute(OBSERVED, "demo-1", failed_starts=2, start_error="no room"), {"Degraded": "Well"}),
         (with_compute(OBSERVED, "demo-1", refused_settings=("work_mem: lots",)), {"Degraded": "SettingsRefused"}),
-        (replace(OBSERVED, sorted_otherwise=("app",)), {"Degraded": "SortOrderChanged"}),
+        (replace(OBSERVED, text_rules=TextRules(("app",))), {"Degraded": "SortOrderChanged"}),
+        (replace(OBSERVED, text_rules=TextRules(other_locales=("app …",))), {"Degraded": "LocaleDiffers"}),
         (with_compute(OBSERVED, "demo-1", replay_lag_ms=59_000), {"Degraded": "Well"}),
         (with_compute(OBSERVED, "demo-1", replay_lag_ms=60_000), {"Degraded": "ReplicaBehind"}),
         (

@@ -14,6 +14,7 @@ from lakebase_operator.plan.model import (
     Observed,
     ObservedJob,
     Plan,
+    PointEndpoints,
     RemoveJob,
     StoreAnswer,
     Stored,
@@ -199,3 +200,7 @@ def test_the_operator_creates_its_role_in_an_imported_database_once() -> None:
     assert (told[0].database, told[0].owner) == ("", "")
     events = [event.message for decided in plans for event in decided.events if event.reason == "Imported"]
     assert events == ["left out: slots"]
+    # Imported users have their passwords at once, but the indexes are rebuilt only by that step.
+    steps = [step for decided in plans for step in acts(decided)]
+    opened = [n for n, step in enumerate(steps) if isinstance(step, PointEndpoints) and step.endpoints.read_write]
+    assert steps.index(told[0]) < opened[0]

@@ -9,7 +9,7 @@ from typing import cast
 
 from lakebase_operator.api.asynchronous_commits import UNBOUNDED, evades_max_loss
 from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST
-from lakebase_operator.api.bootstrap import RESTORE_FIXED, STANDBY_FIXED, STANDBY_STAYS, Bootstrap
+from lakebase_operator.api.bootstrap import RESTORE_FIXED, RESTORE_LOGIN, STANDBY_FIXED, STANDBY_STAYS, Bootstrap
 from lakebase_operator.api.branch import FIXED, BranchSpec
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.overridden_settings import check_added, overridden
@@ -99,9 +99,9 @@ def _check_bootstrap(before: Bootstrap, after: Bootstrap, *, is_declared: bool) 
         return
     known, wanted = dict(_fields(before)), dict(_fields(after))
     for path in sorted(known.keys() | wanted.keys()):
-        if known.get(path) == wanted.get(path) or (path == _STATEMENTS and not is_declared):
+        if known.get(path) == wanted.get(path) or (_is_declaration(path) and not is_declared):
             continue
-        if path.startswith("restore.") and path.removeprefix("restore.") not in RESTORE_FIXED:
+        if path.startswith("restore.") and path.removeprefix("restore.") not in RESTORE_FIXED | RESTORE_LOGIN:
             continue
         where = f"spec.bootstrap.{path}"
         if path == _STATEMENTS:
@@ -110,6 +110,12 @@ def _check_bootstrap(before: Bootstrap, after: Bootstrap, *, is_declared: bool) 
             yield f"{where}: it is read once, when the lakebase is made: write {known[path]!r}"
         else:
             yield f"{where}: it is read once, when the lakebase is made: leave it out"
+
+
+def _is_declaration(path: str) -> bool:
+    """Whether the field takes effect only once PostgreSQL runs, which may refuse its value."""
+    kind, _, name = path.partition(".")
+    return name not in ("database", "owner") if kind == "initdb" else name in ("database", "owner")
 
 
 def _fields(bootstrap: Bootstrap) -> Iterator[tuple[str, object]]:

@@ -13,6 +13,7 @@ from pydantic import (
 )
 
 from lakebase_operator.api.backup import VerificationInterval, Verify
+from lakebase_operator.api.locales import IcuRules, LocaleName, LocaleProvider, is_unset
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.object_storage import (
     Endpoint,
@@ -28,8 +29,10 @@ from lakebase_operator.api.postgres import TEXTS_MAX
 from lakebase_operator.api.quantities import SizeBytes
 
 UUID_PATTERN = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
-RESTORE_FIXED = {"from": "''", "of": "''", "at": "''", "number": "0", "database": "''", "owner": "''"}
+RESTORE_FIXED = {"from": "''", "of": "''", "at": "''", "number": "0"}
 """The fields of `bootstrap.restore` that cannot change after the restore, each with its empty value in CEL."""
+RESTORE_LOGIN = {"database": "''", "owner": "''"}
+"""Like `RESTORE_FIXED`, but these can be corrected until the login exists."""
 
 STANDBY_STAYS = "spec.standby: it can be neither added nor removed: use `promote`, or make a new lakebase"
 STANDBY_FIXED = "spec.standby: `from` and `of` cannot change once a promotion has begun: leave them as they were"
@@ -38,8 +41,13 @@ _IDENTIFIER = re.compile(r"[a-z_][a-z0-9_]{0,62}")
 _RESERVED = ("postgres", "template0", "template1")
 
 
+def is_identifier(value: str) -> bool:
+    """Whether `database` and `owner` can have this value."""
+    return _IDENTIFIER.fullmatch(value) is not None and not value.startswith("pg_") and value not in _RESERVED
+
+
 def _identifier(value: str) -> str:
-    if _IDENTIFIER.fullmatch(value) is None or value.startswith("pg_") or value in _RESERVED:
+    if not is_identifier(value):
         raise ValueError(
             f"{value!r}: write 1 to 63 characters a-z, 0-9 and '_', beginning with a letter, that PostgreSQL does not use itself"
         )
@@ -66,6 +74,21 @@ class Initdb(Model):
 
     database: Identifier = "app"
     owner: Identifier = "app"
+    encoding: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """The encoding of this database. Unset: `UTF8`."""
+    locale: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """The locale of this database. Unset: `C.UTF-8`. Each entry of `spec.databases` has its own."""
+    locale_provider: LocaleProvider | None = Field(default=None, exclude_if=is_unset)
+    locale_collate: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """The C library's locale for sorting, in place of `locale`."""
+    locale_c_type: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """The C library's locale for letters and their case, in place of `locale`."""
+    icu_locale: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """With `localeProvider: icu`: a locale such as `de-DE`."""
+    icu_rules: IcuRules | None = Field(default=None, exclude_if=is_unset)
+    """With `localeProvider: icu`: further rules for sorting."""
+    builtin_locale: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """With `localeProvider: builtin`: a locale such as `C.UTF-8`."""
     post_init_sql: tuple[str, ...] = Field(
         default=(), max_length=TEXTS_MAX, validation_alias="postInitSQL", serialization_alias="postInitSQL"
     )
@@ -123,8 +146,9 @@ class Import(Model):
     source: ImportSource = Field(validation_alias="from", serialization_alias="from")
     database: Identifier | None = None
     owner: Identifier | None = None
-    """The user that applications connect as; set it together with `database`. The operator creates both if they are missing,
-    and sets the user's password. Unset: no user is created, and the imported users keep their passwords.
+    """The user that applications connect as; set it together with `database`. The operator sets the user's password, and
+    creates the user if it is missing, but the database only if the data has no other. Unset: no user is created, and the
+    imported users keep their passwords.
     """
 
     @model_validator(mode="after")
@@ -162,6 +186,7 @@ class Restore(Model):
     copy_first: bool = False
     """Copy all layers before the lakebase starts, so that page servers never get the backup's credentials."""
     database: Identifier = "app"
+    """The application's database in the backup."""
     owner: Identifier = "app"
     """The user that applications connect as. It gets a new password; other users keep theirs."""
 

@@ -17,11 +17,20 @@ from pydantic.config import JsonDict
 
 from lakebase_operator.api.asynchronous_commits import rule_against_evading
 from lakebase_operator.api.backup import MAX_LOSS_GOES_FIRST, Backup
-from lakebase_operator.api.bootstrap import RESTORE_FIXED, STANDBY_FIXED, STANDBY_STAYS, Bootstrap, Initdb, Standby
+from lakebase_operator.api.bootstrap import (
+    RESTORE_FIXED,
+    RESTORE_LOGIN,
+    STANDBY_FIXED,
+    STANDBY_STAYS,
+    Bootstrap,
+    Initdb,
+    Standby,
+)
 from lakebase_operator.api.compute import Compute, Volume
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.database import Tenants
 from lakebase_operator.api.lakehouse import Lakehouse
+from lakebase_operator.api.locales import locale_of
 from lakebase_operator.api.maintenance import Maintenance
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import ACCEPTED, Model, rules
@@ -80,13 +89,13 @@ def _only_grows(role: str, disk: str, unless: str = "false") -> tuple[str, str]:
     )
 
 
-def _stays_after_restore(name: str, empty: str) -> tuple[str, str]:
-    """Returns the rule that a field of `bootstrap.restore` may be corrected only until the restore has succeeded."""
+def _stays_after_restore(name: str, empty: str, until: str) -> tuple[str, str]:
+    """Returns the rule that a field of `bootstrap.restore` may be corrected only until a flag of `status.bootstrap` is set."""
     paths = [f"{of}.spec.bootstrap.restore" for of in ("self", "oldSelf")]
     is_same = " == ".join(f"(has({path}) && has({path}.{name}) ? {path}.{name} : {empty})" for path in paths)
     return (
-        "!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && "
-        f"self.status.bootstrap.logCreated) || {is_same}",
+        f"!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.{until}) && "
+        f"self.status.bootstrap.{until}) || {is_same}",
         f"spec.bootstrap.restore.{name}: it is read once, when the lakebase is made: leave it as it was",
     )
 
@@ -99,7 +108,8 @@ CHANGES = rules(
         "self.status.bootstrap.declared) || has(self.spec.bootstrap.restore) || self.spec.bootstrap == oldSelf.spec.bootstrap",
         "spec.bootstrap.initdb.postInitSQL: it was carried out when the lakebase was made: leave it as it was",
     ),
-    *(_stays_after_restore(name, empty) for name, empty in RESTORE_FIXED.items()),
+    *(_stays_after_restore(name, empty, "logCreated") for name, empty in RESTORE_FIXED.items()),
+    *(_stays_after_restore(name, empty, "declared") for name, empty in RESTORE_LOGIN.items()),
     (
         "!(has(oldSelf.spec.backup) && has(oldSelf.spec.backup.stream) && oldSelf.spec.backup.stream && "
         "(has(oldSelf.spec.backup.maxLoss) || (has(self.status) && has(self.status.stream) && "
@@ -361,6 +371,13 @@ class ClusterSpec(Model):
         return [role.name for role in self.roles if role.client_certificate and role.ensure is Ensure.PRESENT]
 
     @property
+    def database_options(self) -> dict[str, str]:
+        """The options of CREATE DATABASE for the database of `bootstrap`, besides the owner."""
+        database, _ = self.bootstrap.login or ("", "")
+        of_entry = next((it.options for it in self.databases if it.name == database), dict[str, str]())
+        return {**locale_of(self.bootstrap.initdb or Initdb()), **of_entry}
+
+    @property
     def needs_tls(self) -> bool:
         """Whether PostgreSQL has to offer TLS with its member's certificate, also on one machine."""
         return bool(self.services.hostnames or self.certified_roles)
@@ -391,6 +408,10 @@ class ClusterSpec(Model):
         if bootstrap is not None and bootstrap.login is not None:
             for entry in value:
                 check_against_bootstrap(entry, *bootstrap.login)
+                if entry.name == bootstrap.login[0] and bootstrap.initdb is not None:
+                    first, own = locale_of(bootstrap.initdb), locale_of(entry)
+                    if first and own and first != own:
+                        raise ValueError(f"{entry.name!r} has another locale in spec.bootstrap: write it only there")
         return value
 
     @field_validator("pooler")

@@ -9,6 +9,7 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, model_validator
 from pydantic.config import JsonDict
 
+from lakebase_operator.api.locales import IcuRules, LocaleName, LocaleProvider, is_unset, locale_of
 from lakebase_operator.api.model import Model, OperatorModel, rules
 from lakebase_operator.api.point_in_time import check_moment
 
@@ -165,16 +166,31 @@ class DeclaredDatabase(_Entry):
     connection_limit: _ConnectionLimit = -1
     """-1: no limit."""
     template: Name | None = None
-    """Read only when the database is created. Unset: `template1`, or `template0` with `encoding` or `locale`."""
+    """Read only when the database is created. Unset: `template1`, or `template0` with an encoding or a locale."""
     encoding: Name | None = None
-    """Read only when the database is created."""
+    """Like the locale, it cannot change: the entry fails if the database has another one."""
     locale: Name | None = None
-    """Read only when the database is created."""
+    locale_provider: LocaleProvider | None = Field(default=None, exclude_if=is_unset)
+    locale_collate: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """The C library's locale for sorting, in place of `locale`."""
+    locale_c_type: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """The C library's locale for letters and their case, in place of `locale`."""
+    icu_locale: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """With `localeProvider: icu`: a locale such as `de-DE`."""
+    icu_rules: IcuRules | None = Field(default=None, exclude_if=is_unset)
+    """With `localeProvider: icu`: further rules for sorting."""
+    builtin_locale: LocaleName | None = Field(default=None, exclude_if=is_unset)
+    """With `localeProvider: builtin`: a locale such as `C.UTF-8`."""
     schemas: Annotated[tuple[DeclaredSchema, ...], _LIST, AfterValidator(_distinct)] = ()
     extensions: Annotated[tuple[DeclaredExtension, ...], _LIST, AfterValidator(_distinct)] = ()
     """Created in this order, with those that they require, and dropped in the reverse order. The operator preloads their
     libraries and makes the settings that they need, which restarts the computes one by one.
     """
+
+    @property
+    def options(self) -> dict[str, str]:
+        """The options of CREATE DATABASE, besides the owner."""
+        return ({"TEMPLATE": self.template} if self.template else {}) | dict(locale_of(self))
 
     @model_validator(mode="after")
     def _has_owner(self) -> Self:

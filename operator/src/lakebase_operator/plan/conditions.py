@@ -13,7 +13,14 @@ from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts, ShardGrant
 from lakebase_operator.api.stream import HANDED_OVER, failed_promotion_text, restore_problem
 from lakebase_operator.naming import page_server
-from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
+from lakebase_operator.plan.branch.bootstrap import (
+    DECLARATION_REFUSED,
+    IMPORT_JOB,
+    STATEMENT_FAILED,
+    declarations,
+    denied_import,
+    given_up,
+)
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
 from lakebase_operator.plan.branch.endpoints import serves_reads
 from lakebase_operator.plan.branch.proxies import pooler_count
@@ -421,7 +428,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
             yield "ComputeFailed", f"{name}: {last.now.last_error}"
     yield from _failed_statement(draft)
     yield from _failed_start(draft)
-    yield from _sort_order(draft)
+    yield from _text_rules(draft)
     if full := sorted(name for name, last in observed.safekeepers.items() if last.now and last.now.disk_full):
         yield "DiskFull", f"{', '.join(full)}: the disk for WAL is full: make space, and writing resumes by itself"
     elif draft.kind is Kind.NAMED and any(acceptor.log.disk_full for acceptor in log.acceptors.values()):
@@ -497,6 +504,8 @@ def _failed_statement(draft: Draft) -> _Problems:
     for outcome in outcomes:
         if outcome.word == STATEMENT_FAILED:
             yield "StatementFails", f"{outcome.message[:REASON_CHARACTERS]}; correct it{where}"
+        elif outcome.word == DECLARATION_REFUSED:
+            yield "StatementFails", outcome.message[:REASON_CHARACTERS]
     # Without a primary nothing is tried, so the old failure is dropped: its cause, a missing extension say, may be gone.
     if known and draft.stored.observed_generation == draft.observed.generation and not outcomes and has_primary(draft):
         yield known.reason, known.message
@@ -527,18 +536,19 @@ def _failed_start(draft: Draft) -> _Problems:
     yield from (("StartFails", f"{name}: {text}") for name, text in why.items())
 
 
-def _sort_order(draft: Draft) -> _Problems:
-    """Names the databases whose indexes may miss rows because the collation version changed."""
-    found = draft.observed.sorted_otherwise
-    if found is None and (known := draft.stored.reason("SortOrderChanged")):
-        yield known.reason, known.message
-    if found:
-        text = (
-            f"the sort order of text has changed since the indexes of {', '.join(found)} were built, "
-            "so queries may miss rows: in each database, run REINDEX DATABASE, "
-            "then ALTER DATABASE … REFRESH COLLATION VERSION"
-        )
-        yield "SortOrderChanged", text[:MESSAGE_CHARACTERS]
+def _text_rules(draft: Draft) -> _Problems:
+    """Names the databases whose collation version has changed, and those that do not have their declared locale."""
+    found = draft.observed.text_rules
+    if found is None:
+        known = map(draft.stored.reason, ("SortOrderChanged", "LocaleDiffers"))
+        yield from ((it.reason, it.message) for it in known if it)
+        return
+    if found.sorted_otherwise:
+        text = f"the sort order of text has changed since the indexes of {', '.join(found.sorted_otherwise)} were built"
+        outcome = f"queries may miss rows: {found.problem}" if found.problem else "they are being rebuilt"
+        yield "SortOrderChanged", f"{text[:MESSAGE_CHARACTERS]}, so {outcome[:REASON_CHARACTERS]}"
+    if found.other_locales:
+        yield "LocaleDiffers", f"the database {found.other_locales[0]}"[:REASON_CHARACTERS]
 
 
 def _pages_ahead(draft: Draft, log: Log) -> _PagesAhead | None:

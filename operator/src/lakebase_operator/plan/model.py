@@ -393,6 +393,18 @@ class Request:
 
 
 @dataclass(frozen=True)
+class TextRules:
+    """How the primary's databases treat text, where that is not as it should be."""
+
+    sorted_otherwise: tuple[str, ...] = ()
+    """The databases whose indexes were built with another collation version."""
+    problem: str = ""
+    """Why they are not being rebuilt."""
+    other_locales: tuple[str, ...] = ()
+    """A text for each database that does not have its declared encoding or locale."""
+
+
+@dataclass(frozen=True)
 class Observed:
     """Everything that the planner knows in one round. It may be stale by any amount, but the status was read before the rest."""
 
@@ -448,8 +460,8 @@ class Observed:
     """The Databases that the lakebase takes; None while they are unknown, and in a branch."""
     remade_databases: Mapping[str, bool] = field(default_factory=lambda: MappingProxyType({}))
     """By `label`: the tenants whose database was just found to be created anew with SQL, and whether they own it."""
-    sorted_otherwise: tuple[str, ...] | None = None
-    """Databases whose indexes were built with another collation version; None until the present primary has been checked."""
+    text_rules: TextRules | None = None
+    """None until the present primary has been checked."""
     migrations: ObservedMigrations = field(default_factory=ObservedMigrations)
     endpoints: Endpoints = Endpoints()
     certificates: Certificates = Certificates()
@@ -647,6 +659,12 @@ class DeclareDatabase:
     """Set in a branch, whose `post_init_sql` is its `onCreateSQL`, and in the successor of a restore."""
     system_id: str = ""
     """In a branch: the system identifier that the server must have, for a platform that connects without its certificate."""
+    database_options: tuple[tuple[str, str], ...] = ()
+    """The options of CREATE DATABASE, besides the owner."""
+    source_field: str = ""
+    """`spec.bootstrap.import` or `spec.bootstrap.restore`, at the first start of the data that it has brought."""
+    has_new_major: bool = False
+    """The state was made by an upgrade."""
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable
 from typing import assert_never
 
-from lakebase_operator.plan.branch.bootstrap import STATEMENT_FAILED
+from lakebase_operator.plan.branch.bootstrap import DECLARATION_REFUSED, STATEMENT_FAILED
 from lakebase_operator.plan.branch_model import (
     BranchStep,
     DeleteLog,
@@ -25,7 +25,7 @@ from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.proxies import set_route
-from lakebase_operator.postgres.connection import DeclarationFailed
+from lakebase_operator.postgres.connection import DeclarationFailed, DeclarationRefused
 from lakebase_operator.postgres.declare.init_sql import StatementFailed
 from lakebase_operator.postgres.declare.saved_restores import keep_restores
 
@@ -115,6 +115,8 @@ async def outcome_of(work: Awaitable[Answer], *failures: type[Exception]) -> Out
         # The request never reached the member: there was no connection, or the TLS handshake failed.
         not_done = error.problem in (CallProblem.REFUSED, CallProblem.UNREACHABLE, CallProblem.TLS)
         return Outcome(Result.REFUSED if not_done else Result.UNKNOWN, word=error.problem.value, message=str(error))
+    except DeclarationRefused as error:
+        return Outcome(Result.UNKNOWN, word=DECLARATION_REFUSED, message=str(error))
     except DeclarationFailed as error:
         cause = error.__cause__
         is_mistake = isinstance(cause, StatementFailed) and cause.is_mistake

@@ -293,7 +293,7 @@ class MemberPoller:
             progress=self._progress.seen(page_servers, time.monotonic()),
             compute_load=self._usage.seen(cluster.spec.compute.autoscale, status, has_resources=site.has_resources),
             computes=computes,
-            sorted_otherwise=self._sort_order.seen(status, computes),
+            text_rules=self._sort_order.seen(cluster.spec, status, computes),
             identity_hint=hint,
             store=store,
             description=description,

@@ -26,6 +26,10 @@ class DeclarationFailed(Exception):
     """A connection or statement failed; the text is PostgreSQL's message."""
 
 
+class DeclarationRefused(DeclarationFailed):
+    """Clients would get wrong results, so a person has to act first. The text says how."""
+
+
 def ask(where: str, database: str, statements: str) -> str:
     """Carries out statements, all in one transaction, and returns the last one's only value; blocks.
 

@@ -368,8 +368,8 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Fix the cause, then delete the lakebase and create it again.",
     ),
     "StatementFails": Explanation(
-        "An SQL statement in the manifest's postInitSQL or onCreateSQL has failed.",
-        "Correct that statement, and leave the earlier ones unchanged, since they have already run.",
+        "The database cannot be set up: an SQL statement of the manifest has failed, or the data does not fit.",
+        "Correct what the message names. Leave statements that have already run unchanged.",
     ),
     "DiskShareUsed": Explanation(
         "Commits wait, because this branch's WAL has reached its limit on the safekeepers' disks.",
@@ -397,8 +397,12 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "End long queries on it, or give it more CPU.",
     ),
     "SortOrderChanged": Explanation(
-        "The operating system's collations sort text differently than when the indexes were built, so queries may miss rows.",
-        "Rebuild the indexes with REINDEX.",
+        "The operating system's collations sort text differently than when the indexes were built, so these are rebuilt.",
+        "Queries wait meanwhile. If the rebuild fails, correct what the message names, and restart the primary.",
+    ),
+    "LocaleDiffers": Explanation(
+        "A database was created with another encoding or locale than the manifest declares, and that cannot change.",
+        "Write the database's values into the manifest, or load a dump into a new database.",
     ),
     "SafekeeperMissing": Explanation(
         f"Not all {_SAFEKEEPERS} answer. Commits go on as long as a majority does.",

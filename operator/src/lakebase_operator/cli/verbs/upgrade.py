@@ -14,9 +14,9 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.verbs.branch import EXPIRES_AFTER_MS, branch_manifest, make_branch
 from lakebase_operator.cli.verbs.restore import carry_out, present_state, preview, restore
-from lakebase_operator.cli.verbs.upgrade_rebuilds import rebuilds
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.postgres.connection import DATABASES, Ask
+from lakebase_operator.postgres.inspect.upgraded_text import stored_values
 from lakebase_operator.user_messages import CommandFailed, size_text, time_text
 
 _SLOT_LAG_BYTES_MAX = 64 << 20
@@ -98,12 +98,12 @@ def upgrade(
         person.tell(f"Now set `majorVersion: {to}` under spec.postgres in the lakebase's manifest.")
     try:
         with lakebase.superuser() as ask:
-            _tell_rebuilds(person, rebuilds(ask), to, "now")
+            _tell_stored_values(person, stored_values(ask), to, "now")
     except CommandFailed as error:
         # The upgrade is done, so the exit status must not say that it has failed.
         person.remark(
-            "the upgrade is done, but the check for indexes that need rebuilding failed. "
-            f"If the rehearsal listed indexes above, rebuild them now. The error was: {error}"
+            "the upgrade is done, but the check for outdated stored values failed. "
+            f"If the rehearsal listed any above, compute them again now. The error was: {error}"
         )
 
 
@@ -121,7 +121,7 @@ def _rehearse(lakebase: Target, person: Person, major: int, timeout: float, *, k
         person.remark(f"rehearsing on the branch {name}; {lakebase.name} keeps running unchanged")
         seconds = make_branch(lakebase, person, branch_manifest(name, spec), timeout, is_quiet=True)
         with lakebase.named(name).superuser() as ask:
-            statements, warning = rebuilds(ask), _warning_of_release(lakebase, ask)
+            statements, warning = stored_values(ask), _warning_of_release(lakebase, ask)
     except CommandFailed as error:
         raise CommandFailed(f"the rehearsal has failed, and {lakebase.name} is unchanged: {error}") from error
     finally:
@@ -137,7 +137,7 @@ def _rehearse(lakebase: Target, person: Person, major: int, timeout: float, *, k
         time.sleep(lakebase.branches.settle_seconds)
     verdict = warning or f"No objections to PostgreSQL {major}."
     person.tell(f"{verdict} Writes would wait for about {math.ceil(seconds)} s, as long as the rehearsal took.")
-    _tell_rebuilds(person, statements, major, "after the upgrade")
+    _tell_stored_values(person, statements, major, "after the upgrade")
     return seconds
 
 
@@ -159,10 +159,10 @@ def _warning_of_release(lakebase: Target, ask_branch: Ask) -> str:
     )
 
 
-def _tell_rebuilds(person: Person, statements: dict[str, list[str]], major: int, when: str) -> None:
+def _tell_stored_values(person: Person, statements: dict[str, list[str]], major: int, when: str) -> None:
     if statements:
         person.tell(
-            f"PostgreSQL {major} compares or searches text differently, so queries can miss rows until you run this {when}, "
+            f"PostgreSQL {major} computes some stored values differently. To bring them up to date, run this {when}, "
             "as the tables' owner or the superuser:"
         )
     for database, lines in statements.items():

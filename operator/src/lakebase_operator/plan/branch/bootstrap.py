@@ -12,7 +12,7 @@ from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.lost_page_servers import PAGE_SERVER_SILENT_MS_MAX, is_attaching
 from lakebase_operator.plan.branch.preparation import first_start
 from lakebase_operator.plan.branch.shard_maps import grant_map, newest_map
-from lakebase_operator.plan.branch_model import DatabaseReply
+from lakebase_operator.plan.branch_model import DatabaseReply, StartKind
 from lakebase_operator.plan.cluster.membership import as_member, lent_safekeepers
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import has_primary
@@ -37,6 +37,8 @@ IMPORT_ATTEMPTS_MAX = 3
 IMPORT_JOB = "import"
 STATEMENT_FAILED = "statement_failed"
 """Error code: PostgreSQL rejects a declared statement, and a person has to correct it."""
+DECLARATION_REFUSED = "declaration_refused"
+"""Error code: clients would get wrong results, and the message says what a person has to do."""
 _DENIED_MS = 60_000
 """The pause before a denied import is tried again: permissions can change without any notice to the operator."""
 _WRITING = "writing the initial data to object storage"
@@ -82,8 +84,13 @@ def lacks_operator(draft: Draft) -> bool:
 
 
 def declarations(draft: Draft) -> list[Outcome]:
-    """The outcomes of DeclareDatabase for the current statements; those for an earlier manifest are left out."""
-    return [outcome for step, outcome in draft.outcomes(DeclareDatabase) if step.post_init_sql == _statements(draft)]
+    """The outcomes of DeclareDatabase for the current manifest; those for an earlier one are left out."""
+    return [
+        outcome
+        for step, outcome in draft.outcomes(DeclareDatabase)
+        if (step.database, step.owner) == (draft.spec.bootstrap.login or ("", ""))
+        and (step.post_init_sql, dict(step.database_options)) == (_statements(draft), draft.spec.database_options)
+    ]
 
 
 def _has_failed(draft: Draft, job: ObservedJob | None) -> bool:
@@ -268,14 +275,36 @@ def _declare(draft: Draft, job: ObservedJob | None) -> None:
     elif _statements(draft):
         field = "onCreateSQL" if draft.kind is Kind.NAMED else "postInitSQL"
         draft.wait(f"bootstrap: waits for the statements of {field} to end on {stored.primary}")
+    elif _source_field(draft):
+        draft.wait(f"bootstrap: {stored.primary} checks the indexes, and rebuilds those of another sort order")
     database, owner = draft.spec.bootstrap.login or ("", "")
     step = DeclareDatabase(
         stored.primary, database, owner, _statements(draft), lacks_operator(draft), first_start(draft)
+    )
+    step = replace(
+        step,
+        database_options=tuple(draft.spec.database_options.items()),
+        source_field=_source_field(draft),
+        has_new_major=_has_new_major(draft, step),
     )
     if draft.kind is not Kind.NAMED:
         draft.do(step)
     elif draft.observed.description is not None:
         draft.do(replace(step, system_id=draft.observed.description.system_id))
+
+
+def _source_field(draft: Draft) -> str:
+    """A promotion is left out: it must not wait for a correction of the manifest."""
+    if draft.kind is not Kind.MAIN or draft.spec.standby is not None or not lacks_operator(draft):
+        return ""
+    return "spec.bootstrap.restore" if draft.spec.bootstrap.import_ is None else "spec.bootstrap.import"
+
+
+def _has_new_major(draft: Draft, step: DeclareDatabase) -> bool:
+    host, start = draft.observed.host, step.first_start
+    if start is None:
+        return False
+    return start.kind is StartKind.UPGRADE or (host is not None and host.declared.major > host.status.postgres_major)
 
 
 def _statements(draft: Draft) -> tuple[str, ...]:

@@ -117,7 +117,10 @@ class Draft:
     @property
     def has_clients(self) -> bool:
         """Whether the endpoints may lead to this state. A restore closes them while it fences the old log."""
-        if self.kind is Kind.SUCCESSOR or self.is_unprepared:
+        state = self.stored.bootstrap
+        # Imported users have their passwords already, but their indexes may have to be rebuilt. A lost status has no attempts.
+        is_importing = self.spec.bootstrap.import_ is not None and state.import_attempts > 0 and not state.declared
+        if self.kind is Kind.SUCCESSOR or self.is_unprepared or is_importing:
             return False
         return self.status.restore is None or self.status.restore.phase is not RestorePhase.FENCE
 

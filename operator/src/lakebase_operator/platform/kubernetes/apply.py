@@ -205,6 +205,9 @@ class Applier:
                 knows_login=login is not None and login.is_known,
                 stored_users=frozenset(stored_passwords(logins)),
                 first_start=first,
+                source_field=step.source_field,
+                has_new_major=step.has_new_major,
+                database_options=dict(step.database_options),
                 previous=source and self._parts.superuser_at(source),
             )
             if step.lacks_operator:

@@ -203,6 +203,9 @@ class Applier:
             first_start=step.first_start,
             previous=previous,
             system_id=step.system_id,
+            source_field=step.source_field,
+            has_new_major=step.has_new_major,
+            database_options=dict(step.database_options),
         )
         where = self._site.superuser_at(step.member)
         reply = await asyncio.to_thread(declare, where, declaration)

@@ -6,15 +6,17 @@ passwords reach the server only as SCRAM verifiers.
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 import psycopg
 from psycopg import sql
 
+from lakebase_operator.api.bootstrap import is_identifier
 from lakebase_operator.plan.branch_model import DatabaseReply, FirstStart, StartKind
-from lakebase_operator.postgres.connection import Connection, DeclarationFailed, session
+from lakebase_operator.postgres.connection import Connection, DeclarationFailed, DeclarationRefused, session
 from lakebase_operator.postgres.declare import first_start, prepared_transactions
+from lakebase_operator.postgres.declare.declared_databases import create_database
 from lakebase_operator.postgres.declare.extension_jobs import stop_jobs
 from lakebase_operator.postgres.declare.init_sql import (
     ON_CREATE_FIELD,
@@ -25,6 +27,7 @@ from lakebase_operator.postgres.declare.init_sql import (
 )
 from lakebase_operator.postgres.declare.ledger import begin_ledger
 from lakebase_operator.postgres.declare.tenant_databases import keep_unclaimed_logins
+from lakebase_operator.postgres.declare.text_indexes import rebuild_all
 from lakebase_operator.postgres.login import Login
 from lakebase_operator.postgres.scram_verifiers import has_other_password, lacks_password
 from lakebase_operator.postgres.settings import OPERATOR_SETTINGS, USER_SQL_SETTINGS
@@ -82,6 +85,10 @@ class Declaration:
     previous: str = ""
     # If set, every connection is refused unless its server has this system identifier.
     system_id: str = ""
+    # As in `DeclareDatabase`.
+    source_field: str = ""
+    has_new_major: bool = False
+    database_options: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 def declare(where: str, declaration: Declaration) -> DatabaseReply:
@@ -98,6 +105,11 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
         if start is not None and declaration.post_init_sql and not _was_prepared(connect, database, start):
             # Their locks would block the statements, and their rows would escape them.
             prepared_transactions.roll_back(connect)
+        if declaration.source_field and login is not None and not declaration.knows_login:
+            with connect("postgres") as connection:
+                _check_names(connection, login, declaration.source_field)
+        if start is not None or declaration.source_field:
+            rebuild_all(connect, is_upgraded=declaration.has_new_major)
         passwords = _present_passwords(declaration.previous) if start is not None else None
         with connect("postgres") as connection:
             is_upgraded = start is not None and start.kind is StartKind.UPGRADE
@@ -108,7 +120,7 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
                 # The password in the pages of an earlier moment may be any earlier one.
                 is_known = declaration.knows_login and (start is None or is_upgraded)
                 _declare_user(connection, login, is_known=is_known or login.user in kept)
-                _declare_database(connection, login)
+                _declare_database(connection, login, declaration.database_options)
             if declaration.superuser_password is not None and "postgres" not in kept:
                 _set_password(connection, "postgres", declaration.superuser_password)
             if passwords is not None:
@@ -250,10 +262,27 @@ def _set_password(connection: Connection, role: str, password: str) -> None:
     connection.execute(statement)
 
 
-def _declare_database(connection: Connection, login: Login) -> None:
-    if connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [login.dbname]).fetchone() is None:
-        names = sql.Identifier(login.dbname), sql.Identifier(login.user)
-        connection.execute(sql.SQL("CREATE DATABASE {} OWNER {}").format(*names))
+def _declare_database(connection: Connection, login: Login, options: Mapping[str, str]) -> None:
+    if connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [login.dbname]).fetchone() is not None:
+        return
+    try:
+        create_database(connection, login.dbname, login.user, options)
+    except (psycopg.DataError, psycopg.ProgrammingError, psycopg.NotSupportedError) as error:
+        raise DeclarationRefused(
+            f"the database {login.dbname} cannot be created as the manifest declares it: {error.diag.message_primary}"
+        ) from error
+
+
+def _check_names(connection: Connection, login: Login, source_field: str) -> None:
+    """Raises: DeclarationRefused if the login would lead to a new, empty database beside those that were brought."""
+    query = "SELECT datname, pg_get_userbyid(datdba) FROM pg_database WHERE datallowconn ORDER BY oid"
+    # The manifest cannot name the others.
+    owners = {str(name): owner for name, owner in connection.execute(query) if is_identifier(str(name))}
+    if owners and login.dbname not in owners:
+        found = names_text([f"{name} (owner: {owner})" for name, owner in owners.items()])
+        raise DeclarationRefused(
+            f"the data has no database {login.dbname}, but {found}: write database and owner in {source_field}"
+        )
 
 
 def _declare_schema(connection: Connection) -> None:

@@ -1,15 +1,17 @@
 """The statements for a declared database with its schemas and extensions. Nothing is dropped with CASCADE or FORCE."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import psycopg
 from psycopg.sql import SQL, Identifier
 
+from lakebase_operator.api.locales import locale_of
 from lakebase_operator.api.roles import DeclaredDatabase, Ensure
 from lakebase_operator.postgres.connection import Connection
 from lakebase_operator.postgres.declare.declared_extensions import drop_extension, ensure_extensions
 from lakebase_operator.postgres.declare.declared_roles import refuse_if_administered
 from lakebase_operator.postgres.declare.tenant_databases import refuse_if_tenant
+from lakebase_operator.postgres.inspect.locales import other_locale
 from lakebase_operator.postgres.inspect.migrations import is_migrated
 
 _DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
@@ -41,25 +43,24 @@ def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connect
     if present == (database.name,) and database.owner != database.name:
         refuse_if_tenant(connection, database.name)
     if present is None:
-        _create(connection, database)
+        create_database(connection, database.name, database.owner, database.options)
     connection.execute(SQL("ALTER DATABASE {} OWNER TO {}").format(name, Identifier(database.owner)))
     connection.execute(SQL("ALTER DATABASE {} CONNECTION LIMIT {}").format(name, database.connection_limit))
     if database.schemas or database.extensions:
         with connect(database.name) as inside:
             ensure_contents(inside, database)
+    # This comes last, so that the rest of the entry is in force anyway.
+    if present is not None and (difference := other_locale(connection, database.name, locale_of(database))):
+        raise psycopg.ProgrammingError(difference)
 
 
-def _create(connection: Connection, database: DeclaredDatabase) -> None:
-    template = database.template or ("template0" if database.encoding or database.locale else None)
-    options = (
-        (SQL("OWNER {}"), database.owner),
-        (SQL("TEMPLATE {}"), template),
-        (SQL("ENCODING {}"), database.encoding),
-        (SQL("LOCALE {}"), database.locale),
-    )
-    given = SQL(" ").join(option.format(value) for option, value in options if value is not None)
+def create_database(connection: Connection, name: str, owner: str, options: Mapping[str, str]) -> None:
+    """options: those of CREATE DATABASE, besides the owner. Raises: psycopg.Error."""
+    # Only template0 can be copied with another locale.
+    chosen = {"OWNER": owner} | ({"TEMPLATE": "template0"} if options else {}) | dict(options)
+    given = SQL(" ").join(SQL("{} {}").format(Identifier(option.lower()), value) for option, value in chosen.items())
     connection.execute(SQL("SET statement_timeout = {}").format(_COPY_TIMEOUT))
-    connection.execute(SQL("CREATE DATABASE {} {}").format(Identifier(database.name), given))
+    connection.execute(SQL("CREATE DATABASE {} {}").format(Identifier(name), given))
     connection.execute("RESET statement_timeout")
 
 

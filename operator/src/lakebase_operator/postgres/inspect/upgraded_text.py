@@ -1,4 +1,4 @@
-"""Finds what was computed with rules for text that PostgreSQL 18 has changed, and the statements that compute it again.
+"""Finds what was computed with rules for text that PostgreSQL 18 has changed.
 
 `pg_upgrade` keeps such indexes and columns as they are, so queries miss rows. By 18's release notes:
 
@@ -11,13 +11,12 @@ import json
 
 from lakebase_operator.postgres.connection import DATABASES, Ask
 
-_STATEMENTS = r"""
+CHANGED = r"""
 WITH database AS (
     SELECT datlocprovider <> 'c' AND NOT is_ascii AS search_changes,
         NOT is_ascii AND (datlocprovider <> 'c' OR pg_encoding_max_length(encoding) > 1) AS ltree_changes,
         datlocprovider = 'b' AND datlocale <> 'C' AS has_unicode_case,
-        encoding = pg_char_to_encoding('UTF8') AS is_utf8,
-        datcollversion <> pg_database_collation_actual_version(oid) AS sorts_otherwise
+        encoding = pg_char_to_encoding('UTF8') AS is_utf8
     FROM pg_database,
         LATERAL (SELECT datctype IN ('C', 'POSIX') AND (datlocprovider = 'c' OR datlocprovider = 'b' AND datlocale = 'C'))
             AS c(is_ascii)
@@ -35,6 +34,7 @@ WITH database AS (
     UNION ALL SELECT adrelid, adnum, adbin::text FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
         WHERE attgenerated = 's'
     UNION ALL SELECT ev_class, 0, ev_action::text FROM pg_rewrite JOIN pg_class ON pg_class.oid = ev_class WHERE relkind = 'm'
+    UNION ALL SELECT partrelid, 0, partexprs::text FROM pg_partitioned_table
 ), changed_expression AS (
     -- The stored trees are read, since pg_depend omits built-in functions.
     SELECT DISTINCT owner, attnum
@@ -52,46 +52,42 @@ WITH database AS (
             EXISTS (SELECT FROM pg_type WHERE oid = ANY (proargtypes) AND typcategory NOT IN ('N', 'B', 'D', 'T'))
             AND (search_changes OR uses_unicode OR pg_get_functiondef(pg_proc.oid) ~* 'normalize|unicode_assigned|pg_c_utf8')
     END
-), changed_collation AS (
-    SELECT oid FROM pg_collation, database
-    WHERE oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index)
-        AND CASE collprovider WHEN 'd' THEN sorts_otherwise ELSE collversion <> pg_collation_actual_version(oid) END
-), changed_index AS (
-    SELECT indexrelid, indisexclusion FROM pg_index
-    WHERE indexrelid IN (SELECT owner FROM changed_expression)
-        OR indclass::oid[] && ARRAY(SELECT objid FROM changed_extension WHERE classid = 'pg_opclass'::regclass)
-        OR indcollation::oid[] && ARRAY(TABLE changed_collation)
+), changed_opclass AS (
+    SELECT objid FROM changed_extension WHERE classid = 'pg_opclass'::regclass
 ), relation AS (
-    SELECT oid, oid::regclass AS name, relkind, relispartition, relispopulated FROM pg_class
+    SELECT oid, oid::regclass AS name, relowner, relkind, relispartition, relispopulated FROM pg_class
     WHERE oid >= 16384 AND relpersistence <> 't'
 ), search_column AS (
     SELECT attrelid, attnum, attname, attgenerated FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid, database
     WHERE search_changes AND ARRAY[atttypid, typbasetype, typelem] && ARRAY['tsvector'::regtype, 'tsquery'::regtype]::oid[]
-), statement(turn, text) AS (
-    -- PostgreSQL computes a generated column again only if an UPDATE sets one of its inputs.
-    SELECT 1, format('UPDATE ONLY %s SET %I = %2$I WHERE %I::text IS DISTINCT FROM (%s)::text COLLATE "C";',
-        name, min(input.attname), made.attname, pg_get_expr(adbin, adrelid))
-    FROM pg_attrdef JOIN relation ON relation.oid = adrelid
-        JOIN pg_attribute AS made ON (made.attrelid, made.attnum) = (adrelid, adnum)
-        JOIN pg_depend ON (classid, objid, refclassid) = ('pg_attrdef'::regclass, pg_attrdef.oid, 'pg_class'::regclass)
-        JOIN pg_attribute AS input ON (input.attrelid, input.attnum) = (refobjid, refobjsubid)
-    WHERE (adrelid, adnum::int) IN (TABLE changed_expression) AND relkind = 'r'
-        AND input.attnum <> adnum AND input.attidentity <> 'a'
-    GROUP BY name, made.attname, pg_get_expr(adbin, adrelid)
-    UNION SELECT 2, format('-- compute the column %I of %s again, as your trigger or application does', attname, name)
+), advice(turn, text) AS (
+    SELECT 1, format('-- compute the column %I of %s again, as your trigger or application does', attname, name)
     FROM search_column JOIN relation ON relation.oid = attrelid
     WHERE relkind IN ('r', 'p') AND NOT relispartition AND (attrelid, attnum::int) NOT IN (TABLE changed_expression)
-    UNION SELECT 3, format('REFRESH MATERIALIZED VIEW %s;', name) FROM relation
+    UNION SELECT 2, format('REFRESH MATERIALIZED VIEW %s;', name) FROM relation
     WHERE relkind = 'm' AND relispopulated
         AND oid IN (SELECT owner FROM changed_expression UNION SELECT attrelid FROM search_column)
-    UNION SELECT 4, format('REINDEX INDEX %s%s;', CASE WHEN NOT indisexclusion THEN 'CONCURRENTLY ' END, name)
-    FROM changed_index JOIN relation ON relation.oid = indexrelid WHERE NOT relispartition
 )
-SELECT coalesce(json_agg(text ORDER BY turn, text COLLATE "C"), '[]')::text FROM statement
+SELECT json_build_object(
+    'indexes', ARRAY(
+        SELECT name FROM pg_index JOIN relation ON relation.oid = indexrelid
+        WHERE relkind = 'i' AND indisvalid
+            AND (indexrelid IN (SELECT owner FROM changed_expression) OR indclass::oid[] && ARRAY(TABLE changed_opclass))),
+    -- Unlike an UPDATE, this fires no trigger, and needs neither a policy's permission nor a replica identity.
+    'columns', ARRAY(
+        SELECT json_build_array(format('%s.%I', name, attname), pg_get_userbyid(relowner),
+            format('ALTER TABLE ONLY %s ALTER %I SET EXPRESSION AS (%s)', name, attname, pg_get_expr(adbin, adrelid)))
+        FROM pg_attrdef JOIN relation ON relation.oid = adrelid JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+        WHERE (adrelid, adnum::int) IN (TABLE changed_expression) AND relkind = 'r'),
+    'partitioned', ARRAY(
+        SELECT name FROM pg_partitioned_table JOIN relation ON relation.oid = partrelid
+        WHERE (partrelid, 0) IN (TABLE changed_expression) OR partclass::oid[] && ARRAY(TABLE changed_opclass)),
+    'advice', ARRAY(SELECT text FROM advice ORDER BY turn, text COLLATE "C"))::text
 """
+"""Query for a JSON object. `declare/text_indexes.py` deals with all its keys but `advice`, which is for the user."""
 
 
-def rebuilds(ask: Ask) -> dict[str, list[str]]:
-    """Returns the statements for each database that needs any, in the order in which to run them."""
-    found = {name: json.loads(ask(name, _STATEMENTS)) for name in json.loads(ask("postgres", DATABASES))}
+def stored_values(ask: Ask) -> dict[str, list[str]]:
+    """Returns, for each database that has any, the statements for values that only the user can decide to compute again."""
+    found = {name: json.loads(ask(name, CHANGED))["advice"] for name in json.loads(ask("postgres", DATABASES))}
     return {name: statements for name, statements in found.items() if statements}
