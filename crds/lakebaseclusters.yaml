@@ -1000,7 +1000,8 @@ spec:
                     maxItems: 100
                     type: array
                   sleepEmptiesUnloggedTables:
-                    description: Whether the lakebase may sleep while an unlogged table has rows, which are then lost.
+                    description: Whether the lakebase may sleep with 1 GiB or more of unlogged tables. They are emptied if saving takes
+                      too long.
                     type: boolean
                 type: object
                 x-kubernetes-validations:

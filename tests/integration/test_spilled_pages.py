@@ -14,6 +14,7 @@ from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, amcheck, number
 from lakebase_testing.replicas import followed
 from lakebase_testing.storage_faults import storage_outage
+from lakebase_testing.unlogged import assert_indexes_find_the_row, create_unlogged, fill_unlogged
 from lakebase_testing.waiting import hold, wait_for
 
 CACHE_BYTES = 16 << 20
@@ -164,9 +165,54 @@ def test_unlogged_tables_and_copied_databases_outgrow_the_cache(cluster: LocalCl
     with replica.connect("copied") as copied:
         assert differences(copied, "kept") == 0
     amcheck(replica.port, ["copied"])
+    with replica.connect() as connection:
+        connection.execute("drop table passing")
     spaces = {path.parent for path in scratch_objects(cluster)}
     replica.stop_cleanly()
     wait_for("the removal of its objects", lambda: len(spaces - {it.parent for it in scratch_objects(cluster)}) == 1)
+
+
+@pytest.mark.promise("Unlogged tables survive a clean stop, and are empty after a crash")
+def test_unlogged_tables_survive_clean_stops_and_no_crash(cluster: LocalCluster, writer: Writer) -> None:
+    """One table outgrows the cache. After the first stop a replica is chosen, and after the second some starts fail."""
+    cluster.expect_log("WARN")
+    earlier = set(scratch_objects(cluster))
+    with writer.connect() as connection:
+        connection.execute(f"create unlogged table lasting {TABLE}; insert into lasting {ROWS_QUERY}".encode())
+        create_unlogged(connection, "u")
+        fill_unlogged(connection, "u", 1000)
+    replica = cluster.start_replica(PARAMETERS)
+    writer.stop_cleanly()
+    cluster.promote(replica)
+    replica.wait_role("primary")
+    with replica.connect() as connection:
+        assert number(connection, "select count(*) from u") == 1000
+        connection.execute("delete from lasting where i % 100 = 0; insert into u default values")
+        counter = _unlogged_lsn(replica)
+    replica.stop_cleanly()
+    failing = cluster.new_writer({"shared_buffers": "lots"})
+    failing.start()
+    cluster.grant(failing)
+    wait_for("two failed starts", lambda: failing.process.log_text().count("recovering from the safekeepers") >= 2)
+    failing.stop_cleanly()
+
+    writer = cluster.start_writer(PARAMETERS)
+
+    assert _unlogged_lsn(writer) >= counter > 1000, "GiST tells splits by this counter"
+    with writer.connect() as connection, within_the_cache(writer):
+        assert differences(connection, "lasting") == ROWS // 100
+        assert number(connection, "select nextval('u_id_seq')") == 1002
+        assert_indexes_find_the_row(connection, "u")
+    writer.process.kill()
+    with cluster.start_writer(PARAMETERS).connect() as connection:
+        assert number(connection, "select (select count(*) from lasting) + (select count(*) from u)") == 0
+        connection.execute("drop table lasting, u")
+    assert len({path.parent for path in set(scratch_objects(cluster)) - earlier}) == 1, "each start took the space over"
+
+
+def _unlogged_lsn(compute: Writer) -> int:
+    """PostgreSQL's counter for unlogged pages, as it was at its start (`unloggedLSN` in `pg_control`)."""
+    return int.from_bytes((compute.pgdata / "global/pg_control").read_bytes()[128:136], "little")
 
 
 @pytest.mark.promise("A statement or transaction may write any amount, and the compute's cache keeps to its size")

@@ -99,10 +99,17 @@ def test_scratch_objects_serve_their_compute_and_end_with_it(tmp_path: Path) -> 
 
         wait_for("those objects to go", are_gone_an_hour_later, interval_seconds_min=2, interval_seconds_max=2)
 
-        lakebase.change_compute(sleepAfter="5s", sleepEmptiesUnloggedTables=True)
+        lakebase.change_compute(sleepAfter="5s")
         lakebase.up()
         with lakebase.connect():
             spill(lakebase, lakebase)
+        lakebase.wait_asleep()
+        for _ in range(4):
+            clock.jump(UPKEEP_MS // 4000)
+            hold(3)
+        with lakebase.connect() as connection:
+            assert number(connection, "select sum(i)::bigint from passing") == 2 * SUM
+            connection.execute("drop table passing")
         lakebase.wait_asleep()
         wait_for("the sleeping lakebase's objects to go", lambda: not scratch_objects(lakebase))
         assert_migrated(lakebase)

@@ -1,11 +1,12 @@
 """Statistics and unlogged tables through sleeps, crashes and failovers: `docs/guides/sleep.md`."""
 
+import os
 from collections.abc import Iterator
 
 import pytest
 
 from lakebase_testing.local import LocalLakebase, compute_spec
-from lakebase_testing.postgres import number
+from lakebase_testing.postgres import number, value
 from lakebase_testing.waiting import wait_for
 
 STATEMENTS = "pg_stat_statements.stat"
@@ -45,11 +46,11 @@ def test_autovacuum_comes_for_rows_that_died_before_a_failover(lakebase: LocalLa
 
 
 @pytest.mark.promise("Statistics survive a sleep")
-@pytest.mark.promise("Rows of an unlogged table keep a lakebase awake, unless their loss is allowed")
-def test_a_sleep_keeps_statistics_and_waits_for_unlogged_rows(lakebase: LocalLakebase) -> None:
+@pytest.mark.promise("Unlogged tables survive a sleep, or keep the lakebase awake if they are large")
+def test_a_sleep_keeps_statistics_and_unlogged_rows(lakebase: LocalLakebase) -> None:
     """Regressions: a short wake never vacuumed, pg_stat_statements was emptied, and a crash brought old counters back.
 
-    Users expect the loss of unlogged rows from a crash, and not from being idle. An empty table does not count.
+    Users expect the loss of unlogged rows from a crash, and not from being idle.
     """
     lakebase.declare(compute=compute_spec(0, sleepAfter="5s"), postgres={"parameters": {"max_connections": "90"}})
     counter = "select {} from pg_stat_user_tables where relname = 'counted'"
@@ -74,8 +75,13 @@ def test_a_sleep_keeps_statistics_and_waits_for_unlogged_rows(lakebase: LocalLak
     assert ask(lakebase, counter.format("n_tup_del")) == 0
 
     assert ask(lakebase, "insert into scratch default values returning 1") == 1
-    wait_for("the reason", lambda: lakebase.condition("Asleep") == "False/UnloggedTables")
-    lakebase.change_compute(sleepEmptiesUnloggedTables=True)
-    lakebase.up()
     lakebase.wait_asleep()
-    assert ask(lakebase, "select count(*) from scratch") == 0
+    with lakebase.connect() as connection:
+        assert number(connection, "select count(*) from scratch") == 1
+        file = str(value(connection, "select pg_relation_filepath('scratch')"))
+        # Empty pages, as PostgreSQL adds them.
+        os.truncate(lakebase.directory.volume(lakebase.wait_ready().primary) / "data/pgdata" / file, 1 << 30)
+    wait_for("the reason", lambda: lakebase.condition("Asleep") == "False/UnloggedTables")
+    lakebase.command("down")
+    lakebase.up()
+    assert ask(lakebase, "select i from scratch limit 1") == 1

@@ -26,6 +26,7 @@ mod slru_files;
 mod statistics;
 mod synthetic_checkpoint;
 mod transaction_ids;
+mod unlogged;
 
 pub use checkpoint_record::{CheckpointRecord, CheckpointRecordError, LastCheckpoint};
 pub use free_space_files::{FreeSpaceFile, FreeSpaceFiles, MAP_BYTES_MAX, MapPart};
@@ -37,3 +38,4 @@ pub use slots::{Slots, WalLayout};
 pub use slru_files::{SlruError, SlruFile, slru_pages_of_start};
 pub use statistics::{STATISTICS_FILES, StatisticsFile};
 pub use synthetic_checkpoint::{SyntheticCheckpoint, WalFacts, WalFile, WalPageError, WalPiece};
+pub use unlogged::{UnloggedFile, UnloggedIndex, UnloggedNote, UnloggedRun};

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use backup::{CONFIGURATION_FILES, STATISTICS_FILES, SmallFile, StatisticsFile, password_history};
+use backup::{CONFIGURATION_FILES, STATISTICS_FILES, SmallFile, StatisticsFile, UnloggedNote, password_history};
 use compute_postgres::{FileRights, Stamp, User, drained_slots, stamp};
 use wal::crc32c;
 use wire::page::ADVISORY_BYTES_MAX;
@@ -24,14 +24,19 @@ pub struct ChangedFile {
     /// Path relative to PGDATA.
     pub name: &'static str,
     pub contents: Vec<u8>,
-    /// `None`: the page service is to remove the file.
+    /// `None` if PGDATA does not have the file.
     stamp: Option<Stamp>,
 }
 
 impl ChangedFile {
+    /// The file with this note, which exists only in the page service.
+    pub fn of_unlogged(note: &UnloggedNote) -> Self {
+        Self { name: UnloggedNote::PATH, contents: note.to_bytes(), stamp: None }
+    }
+
     /// Whether the page service is to remove the file.
     pub fn is_removal(&self) -> bool {
-        self.stamp.is_none()
+        self.stamp.is_none() && self.contents.is_empty()
     }
 }
 
@@ -48,7 +53,8 @@ pub struct AdvisoryFiles {
     pgdata: PathBuf,
     user: Option<User>,
     kept: BTreeMap<&'static str, Kept>,
-    /// Statistics that the page service has from an earlier stop. They must not come back after a crash of this writer.
+    /// What the page service has from an earlier stop. Statistics must not come back after a crash of this writer, and the note of
+    /// unlogged relations would keep their scratch objects for ever.
     outdated: Vec<&'static str>,
     /// The password history as it was last read, if nothing was left to upload then.
     history: Option<(Kept, Instant)>,
@@ -69,6 +75,7 @@ impl AdvisoryFiles {
                 None => {}
             }
         }
+        outdated.extend(stamp(&pgdata.join(UnloggedNote::PATH))?.map(|_| UnloggedNote::PATH));
         let mut files =
             Self { pgdata: pgdata.to_owned(), user: user.cloned(), kept: BTreeMap::new(), outdated, history: None };
         for file in files.changed()?.into_iter().chain(files.changed_history(Duration::ZERO)?) {
@@ -178,7 +185,7 @@ impl AdvisoryFiles {
         write: impl Fn(&Path, &[u8]) -> io::Result<()>,
     ) -> io::Result<Vec<&'static str>> {
         let own: Vec<&str> = self.changed()?.iter().map(|file| file.name).collect();
-        let parts = STATISTICS_FILES.iter().flat_map(|statistics| statistics.parts);
+        let parts = STATISTICS_FILES.iter().flat_map(|statistics| statistics.parts).chain([UnloggedNote::PATH]);
         self.outdated = parts.filter(|name| newest.iter().any(|file| file.path == *name)).collect();
         let mut replaced = Vec::new();
         for name in CONFIGURATION_FILES {

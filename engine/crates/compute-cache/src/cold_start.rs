@@ -60,6 +60,9 @@ pub enum ColdStartError {
     /// The memory of the block map cannot be allocated.
     #[error("the block map: {0}")]
     Map(#[from] io::Error),
+    /// The file of an unlogged relation cannot be made.
+    #[error("a file of an unlogged relation: {0}")]
+    Unlogged(io::Error),
     /// The block map cannot have these sizes.
     #[error(transparent)]
     Layout(#[from] LayoutFault),

@@ -41,8 +41,9 @@ pub use crate::{
     advisory::{AdvisoryFiles, ChangedFile},
     backpressure::{LIMITS_IN_ROOM, Lag, Throttle},
     cache::{
-        CacheSetup,
+        CacheSetup, KeptUnlogged,
         files::{available_bytes, disk_bytes},
+        unlogged_relations,
     },
     cold_start::{ColdStartError, defer_files, draft_path, initial_block_map, write_pgdata},
     dropped_wal::{WriteBackSetup, WriteBackThreads},

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{LastCheckpoint, Slots, SmallFile};
+use backup::{LastCheckpoint, Slots, SmallFile, UnloggedNote};
 use compute_proposer::{Greeting, TailError, ThreadEnded, WalAvailability, fetch_tail, keeping_up, wal_availability};
 use driver::{Event, mpsc, now, start_core};
 use futures_util::{
@@ -28,14 +28,14 @@ use futures_util::{
     stream,
 };
 use pageclient::{BlockRead, ClientConfig, ForkLengths, Metadata, PageClient, PageError, ShardAddress};
-use pgtypes::Lsn;
+use pgtypes::{LogId, Lsn};
 use vfs_abi::buffer_sample::BlockName;
 use wal::PAGE_BYTES;
 use wire::page::{NEWEST, ReaderRole};
 
 use crate::{
     advisory::ChangedFile,
-    cache::{Cache, CacheSetup, fetch_hot_blocks, fetch_hot_blocks_on_replica},
+    cache::{Cache, CacheSetup, KeptUnlogged, fetch_hot_blocks, fetch_hot_blocks_on_replica, keep_unlogged},
     free_space::ChangedMap,
     hot_blocks::{HOT_BLOCKS_FILE, HotBlocks},
     replica_base::{BASE_BACKUP_LIMIT, ReplicaBase, ReplicaBaseError, replica_base},
@@ -119,6 +119,21 @@ pub enum PagesCommand {
     WarmReplica,
     /// PostgreSQL has ended: stops serving blocks.
     StopServing,
+    /// PostgreSQL was shut down: stops serving blocks, and stores the pages of unlogged relations.
+    KeepUnlogged {
+        /// The log, and its committed end.
+        at: (LogId, Lsn),
+        /// The value in `pg_control`.
+        unlogged_lsn: Lsn,
+        /// `None` if there are no such relations.
+        reply: SyncSender<io::Result<Option<UnloggedNote>>>,
+    },
+    /// Fetches the index of the unlogged relations that a stop has left.
+    FetchUnlogged {
+        note: UnloggedNote,
+        /// `None` if the index is lost.
+        reply: SyncSender<Result<Option<KeptUnlogged>, BaseBackupError>>,
+    },
     /// Checks whether page servers have WAL beyond the end of the log.
     CheckEnd {
         /// X, the end of the log.
@@ -346,6 +361,22 @@ async fn run(mut commands: mpsc::Receiver<PagesCommand>, metadata_connections: A
                 }
             }
             PagesCommand::StopServing => end(&mut cache),
+            PagesCommand::KeepUnlogged { at, unlogged_lsn, reply } => {
+                let Some(cache) = cache.take() else { unreachable!("a PostgreSQL with a page service has a cache") };
+                driver::spawn(async move {
+                    let _receiver_gone = reply.try_send(keep_unlogged(cache, at, unlogged_lsn).await);
+                });
+            }
+            PagesCommand::FetchUnlogged { note, reply } => {
+                let client = client.clone();
+                driver::spawn(async move {
+                    let result = match client {
+                        Some(client) => KeptUnlogged::fetch(&client, note).await.map_err(BaseBackupError::from),
+                        None => Err(BaseBackupError::Over),
+                    };
+                    let _receiver_gone = reply.try_send(result);
+                });
+            }
             PagesCommand::CheckEnd { at, reply } => {
                 // Without a page client the page servers' positions are unknown, so the check passes.
                 let _receiver_gone = reply.try_send(client.as_ref().map_or(Ok(()), |client| check_end(client, at)));

@@ -57,7 +57,7 @@ pub struct Activity {
     #[serde(default)]
     replication_slots: usize,
     needs_vacuum: Vec<String>,
-    /// Unlogged tables that are not empty.
+    /// Unlogged tables that are not empty, if there is more unlogged data than a stop can be sure to save.
     #[serde(default)]
     unlogged_tables: usize,
 }
@@ -135,17 +135,24 @@ impl ActivityReader {
     }
 }
 
+/// The bytes of unlogged relations that a stop uploads within half a minute, at 35 MB/s.
+const UNLOGGED_BYTES_MAX: u64 = 1 << 30;
+
+/// The unlogged tables with rows; 0 if all unlogged relations together have less than [`UNLOGGED_BYTES_MAX`].
+///
 /// Counts by the files, which needs no session in each database. Only the init fork of a table is empty; indexes and sequences have
 /// pages there. Files and databases that are dropped meanwhile are left out.
 fn filled_unlogged_tables(pgdata: &Path) -> io::Result<usize> {
     let bytes = |path: &Path| fs::symlink_metadata(path).map(|found| found.len()).ok();
-    let is_filled = |file: &fs::DirEntry| {
-        let name = file.file_name();
-        let Some(main) = name.to_str().and_then(|name| name.strip_suffix("_init")) else { return false };
-        bytes(&file.path()) == Some(0) && bytes(&file.path().with_file_name(main)) > Some(0)
+    let lengths = |file: fs::DirEntry| {
+        let main = file.path().with_file_name(file.file_name().to_str()?.strip_suffix("_init")?);
+        Some((bytes(&file.path())?, bytes(&main)?))
     };
     let databases = fs::read_dir(pgdata.join("base"))?.flatten().filter_map(|it| fs::read_dir(it.path()).ok());
-    Ok(databases.flatten().flatten().filter(is_filled).count())
+    let relations: Vec<_> = databases.flatten().flatten().filter_map(lengths).collect();
+    // A relation with a second segment file reaches the limit with its first.
+    let are_large = relations.iter().map(|(_, main)| main).sum::<u64>() >= UNLOGGED_BYTES_MAX;
+    Ok(relations.iter().filter(|(init, main)| are_large && *init == 0 && *main > 0).count())
 }
 
 fn open_sessions(session: &mut Session<'_>) -> Result<Vec<OpenSessions>, SessionError> {

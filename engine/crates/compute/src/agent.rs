@@ -22,6 +22,7 @@ mod run_end;
 mod shards;
 mod slots;
 mod standby_feedback;
+mod unlogged;
 mod wal_source;
 
 use std::{
@@ -35,7 +36,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use compute_cache::{ColdStartError, PagesCommand, PagesThread, SlotWal};
+use compute_cache::{ColdStartError, KeptUnlogged, PagesCommand, PagesThread, SlotWal};
 use compute_postgres::{
     Base, CleanMark, DataDir, DataDirError, Isolation, PostgresEvent, SharedBlocks, User, WriteBack, base_copy,
     inspect_base,
@@ -262,6 +263,8 @@ struct Prepared {
     cache: Option<(SharedBlocks, AdvisoryUploader)>,
     /// The WAL that logical slots need from before this start.
     slot_wal: Option<SlotWal>,
+    /// The unlogged relations that a clean stop has left.
+    unlogged: Option<KeptUnlogged>,
 }
 
 pub struct Agent {
@@ -658,6 +661,7 @@ impl Agent {
             raised: BTreeMap::new(),
             cache: None,
             slot_wal: None,
+            unlogged: None,
         })
     }
 

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use backup::UnloggedNote;
 use layers::ShardId;
 use remote_storage::{ManifestVersion, ShardError};
 use shard::{Advisory, KEPT_FILES_MAX, KeptFiles, Rebuilt};
@@ -39,6 +40,11 @@ impl Kept {
     /// An heir loads the files only after its switch.
     pub fn is_loaded(&self) -> bool {
         self.is_loaded.get()
+    }
+
+    /// The scratch space in which a clean stop has left unlogged relations.
+    pub fn unlogged_space(&self) -> Option<u128> {
+        UnloggedNote::parse(self.files.borrow().contents.get(UnloggedNote::PATH)?).map(|note| note.space)
     }
 }
 

@@ -98,7 +98,10 @@ fn failure_of(error: StorageError) -> Failure {
 pub async fn remove_abandoned(owner: Rc<Owner>) {
     let mut watch = ScratchWatch::default();
     while owner.range().begin == 0 && owner.tasks.pause(SEARCH_INTERVAL).await {
-        match spaces(&owner).remove_abandoned(&mut watch).await {
+        if !owner.kept.is_loaded() {
+            continue;
+        }
+        match spaces(&owner).remove_abandoned(&mut watch, owner.kept.unlogged_space()).await {
             Ok(0) => {}
             Ok(computes) => tracing::info!(computes, "removed scratch objects of computes that have ended"),
             Err(error) => tracing::info!(%error, "scratch objects of computes that have ended stay for now"),

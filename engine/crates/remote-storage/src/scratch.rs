@@ -1,4 +1,5 @@
-//! Scratch objects: pages that a running compute has no room for, and that end with it. Each run of PostgreSQL has a *space*.
+//! Scratch objects: pages that a running compute has no room for, and that end with it. Each run of PostgreSQL has a *space*,
+//! which a clean stop may hand on to the next run.
 //!
 //! A compute shows that it lives by giving its space a new first object every five minutes. Knows nothing about the pages.
 
@@ -72,15 +73,17 @@ impl ScratchSpaces {
     }
 
     /// Searches for the spaces of computes that have ended, and removes them; returns their number. Call it at longer intervals
-    /// than a compute's signs of life. It compares no clocks.
+    /// than a compute's signs of life. It compares no clocks. The space `kept` stays, and its count begins anew.
     ///
     /// # Errors
     /// See [`StorageError`]. An error resets the counts in `watch`: the same outage may have kept computes from writing their
     /// signs of life.
-    pub async fn remove_abandoned(&self, watch: &mut ScratchWatch) -> Result<usize, StorageError> {
+    pub async fn remove_abandoned(&self, watch: &mut ScratchWatch, kept: Option<u128>) -> Result<usize, StorageError> {
         let (before, mut now, mut removed) = (std::mem::take(&mut watch.0), BTreeMap::new(), 0);
         for name in self.storage.list_directories(&keys::scratch(self.log)).await? {
-            let Ok(space) = u128::from_str_radix(&name, 16) else { continue };
+            let Some(space) = u128::from_str_radix(&name, 16).ok().filter(|space| kept != Some(*space)) else {
+                continue;
+            };
             let first = self.storage.list_first(&keys::scratch_space(self.log, space), 1).await?;
             let first = first.into_iter().next().map(|object| object.key);
             let unchanged = before.get(&space).filter(|(was, _)| *was == first).map_or(0, |(_, times)| times + 1);
@@ -112,16 +115,16 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("lakebase-scratch-{}", std::process::id()));
         let storage = RemoteStorage::open(&format!("file://{}", directory.display())).expect("opened");
         let (spaces, mut watch) = (ScratchSpaces::new(storage, LogId::default()), ScratchWatch::default());
-        let (alive, ended) = (1, 2);
+        let (alive, ended, kept) = (1, 2, 3);
         block_on(async {
-            assert_eq!(0, spaces.remove_abandoned(&mut watch).await.expect("searched"));
-            for space in [alive, ended] {
+            assert_eq!(0, spaces.remove_abandoned(&mut watch, Some(kept)).await.expect("searched"));
+            for space in [alive, ended, kept] {
                 spaces.put(space, 100, vec![7; 10]).await.expect("written");
             }
             let mut removed = Vec::new();
             for sign in (0..5).rev() {
                 spaces.put(alive, sign, Vec::new()).await.expect("written");
-                removed.push(spaces.remove_abandoned(&mut watch).await.expect("searched"));
+                removed.push(spaces.remove_abandoned(&mut watch, Some(kept)).await.expect("searched"));
             }
             assert_eq!(vec![0, 0, 0, 1, 0], removed);
             assert_eq!([7; 3][..], spaces.get(alive, 100, 2..5).await.expect("kept"));

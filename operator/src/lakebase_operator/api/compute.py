@@ -90,7 +90,7 @@ class Compute(Model):
     )
     """Roles whose sessions do not keep the lakebase awake. Their connections still wake it."""
     sleep_empties_unlogged_tables: bool = False
-    """Whether the lakebase may sleep while an unlogged table has rows, which are then lost."""
+    """Whether the lakebase may sleep with 1 GiB or more of unlogged tables. They are emptied if saving takes too long."""
 
     @property
     def count(self) -> int:

@@ -71,7 +71,7 @@ class ActivityReport:
     replication_slots: int = 0
     """The users' slots that would be lost with the compute: physical ones, and those of a replica."""
     unlogged_tables: int = 0
-    """Those that are not empty."""
+    """Those that are not empty, if they are too large for a stop to be sure to save them."""
 
 
 @dataclass(frozen=True)

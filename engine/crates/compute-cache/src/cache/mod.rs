@@ -18,6 +18,7 @@ mod scratch;
 mod spilled;
 #[cfg(test)]
 mod tests;
+mod unlogged;
 mod warming;
 mod working_set;
 
@@ -44,6 +45,7 @@ use self::{
 pub use self::{
     hot_fetch::{fetch_hot_blocks, fetch_hot_blocks_on_replica},
     lease::LEASE_SECONDS,
+    unlogged::{KeptUnlogged, keep_unlogged, unlogged_relations},
 };
 use crate::{
     backpressure::Lag,
@@ -66,6 +68,8 @@ pub struct CacheSetup {
     pub pgdata: PathBuf,
     /// The user that PostgreSQL runs as, unless it is the agent's.
     pub user: Option<User>,
+    /// The unlogged relations that PGDATA was made with.
+    pub unlogged: Option<KeptUnlogged>,
     pub limits: CacheLimits,
     pub lag_limits: LagLimits,
     /// Has the committed position, from which the lag is measured.
@@ -118,7 +122,7 @@ pub struct Cache {
 
 impl Cache {
     /// Starts the cache, which serves PostgreSQL until [`Cache::end`].
-    pub fn start(client: Rc<PageClient>, setup: CacheSetup) -> Rc<Self> {
+    pub fn start(client: Rc<PageClient>, mut setup: CacheSetup) -> Rc<Self> {
         let cache = Rc::new(Self {
             files: RefCell::new(OpenFiles::new(&setup.pgdata, setup.user.as_ref(), setup.blocks.deferred().cloned())),
             outages: RefCell::new(Outages::default()),
@@ -126,7 +130,7 @@ impl Cache {
             around: RefCell::new(
                 (setup.limits.evict == Evict::AsNeeded).then(|| ReadAround::new(setup.limits.cache_bytes)),
             ),
-            scratch: Scratch::new(setup.limits.evict),
+            scratch: Scratch::new(setup.limits.evict, setup.unlogged.take()),
             setup,
             client,
             fetches_hot_blocks: Cell::new(false),
@@ -154,6 +158,9 @@ impl Cache {
         driver::spawn(working_set::measure(cache.clone()));
         driver::spawn(watch(cache.clone()));
         driver::spawn(lease::renew(cache.clone()));
+        if cache.scratch.is_adopted() {
+            scratch::use_space(&cache);
+        }
         if !cache.setup.area.is_writer() {
             driver::spawn(warming::warm(cache.clone()));
         }

@@ -1,5 +1,5 @@
 //! Spilling: a block that the page service lacks leaves the disk as a copy in a scratch object, which any page server passes to
-//! object storage. The copies end with PostgreSQL: they hold exactly what a crash may lose.
+//! object storage. The copies hold exactly what a crash may lose. They end with PostgreSQL, except what `unlogged.rs` keeps.
 //!
 //! `spilled.rs` decides, this module uploads, reads and removes. Knows nothing about why a block is lacking.
 
@@ -23,6 +23,7 @@ use wire::page::{PAGE_BYTES, PageErrorCode, SCRATCH_PAGES_MAX, ScratchAction};
 use super::{
     Cache,
     spilled::{FIRST_OBJECT, Move, Place, Spilled},
+    unlogged::KeptUnlogged,
 };
 use crate::limits::Evict;
 
@@ -40,8 +41,16 @@ const SIGN_ATTEMPTS: u64 = 8;
 
 /// The scratch objects of one cache.
 pub(super) struct Scratch {
-    space: u128,
-    spilled: RefCell<Spilled>,
+    pub(super) space: u128,
+    pub(super) spilled: RefCell<Spilled>,
+    /// The number of the next sign of life.
+    pub(super) next_sign: Cell<u64>,
+    /// The end of the log at the stop that has left this space; 0 for a new space.
+    left_at: u64,
+    /// Whether the space outlives the cache.
+    pub(super) is_kept: Cell<bool>,
+    /// Whether a copy was found missing or damaged.
+    pub(super) has_lost: Cell<bool>,
     /// Whether an upload has begun, so that the space exists in object storage.
     is_used: Cell<bool>,
     /// Set when blocks were spilled, and when the cache ends.
@@ -58,12 +67,28 @@ pub(super) enum CopyError {
 }
 
 impl Scratch {
-    pub(super) fn new(evict: Evict) -> Self {
-        let mut space = [0; 16];
-        getrandom::fill(&mut space).expect("the kernel has given this process random numbers before");
+    pub(super) fn new(evict: Evict, unlogged: Option<KeptUnlogged>) -> Self {
         let object_pages = if evict == Evict::Always { TEST_OBJECT_PAGES } else { SCRATCH_PAGES_MAX };
-        let spilled = RefCell::new(Spilled::new(object_pages));
-        Self { space: u128::from_le_bytes(space), spilled, is_used: Cell::new(false), changed: Event::new() }
+        let mut spilled = Spilled::new(object_pages);
+        let (mut space, mut next_sign, mut left_at) = (random(), FIRST_OBJECT - 2, 0);
+        if let Some(kept) = unlogged {
+            spilled.adopt(&kept.index.objects, kept.runs(), unused_number());
+            (space, next_sign, left_at) = (kept.note.space, kept.note.next_sign, kept.note.end.0);
+        }
+        Self {
+            space,
+            spilled: RefCell::new(spilled),
+            next_sign: Cell::new(next_sign),
+            left_at,
+            is_kept: Cell::new(false),
+            has_lost: Cell::new(false),
+            is_used: Cell::new(false),
+            changed: Event::new(),
+        }
+    }
+
+    pub(super) fn is_adopted(&self) -> bool {
+        self.left_at != 0
     }
 
     /// Whether further blocks may be spilled now. The end of an upload sets [`Cache::over_limit`].
@@ -75,6 +100,22 @@ impl Scratch {
     pub(super) fn place_of(&self, file: FileRef, block: u32) -> Option<Place> {
         self.spilled.borrow().place_of(file, block)
     }
+}
+
+fn random() -> u128 {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("the kernel has given this process random numbers before");
+    u128::from_le_bytes(bytes)
+}
+
+/// The first of some numbers that no object of a space has, also if a compute has added objects that no index lists.
+pub(super) fn unused_number() -> u64 {
+    random() as u64 >> 2 | 1 << 62
+}
+
+/// Whether objects may be removed. Until this writer's WAL is committed, the next one would take the same objects over.
+fn may_remove(cache: &Cache) -> bool {
+    !cache.scratch.is_kept.get() && cache.setup.blocks.map().commit_lsn() > cache.scratch.left_at
 }
 
 /// Copies the blocks of a claimed run. Returns for each whether it is all zeros, and so was left out.
@@ -113,7 +154,7 @@ pub(super) async fn read(
     let get = ScratchAction::Get { object: place.object, first: place.page as u16, count: count as u16 };
     let answer = cache.client.scratch(hash, *space, &get, deadline).await;
     let is_intact = spilled.borrow().are_intact(place, answer.as_deref().unwrap_or_default());
-    match (answer, is_intact) {
+    let result = match (answer, is_intact) {
         (_, None) => Err(CopyError::Outdated),
         (Ok(pages), Some(true)) => Ok(pages),
         (Ok(_), Some(false)) => {
@@ -123,11 +164,20 @@ pub(super) async fn read(
             Err(CopyError::Lost(text))
         }
         (Err(error), _) => Err(CopyError::Unavailable(error)),
+    };
+    if matches!(result, Err(CopyError::Lost(_))) {
+        cache.scratch.has_lost.set(true);
     }
+    result
 }
 
 /// Makes a request that has no pages for an answer. Consecutive values of `turn` spread over the shards.
-async fn ask(cache: &Cache, turn: u64, action: &ScratchAction<'_>, limit: Duration) -> Result<(), PageError> {
+pub(super) async fn ask(
+    cache: &Cache,
+    turn: u64,
+    action: &ScratchAction<'_>,
+    limit: Duration,
+) -> Result<(), PageError> {
     let hash = (turn as u32).wrapping_mul(0x9E37_79B9);
     cache.client.scratch(hash, cache.scratch.space, action, driver::now().after(limit)).await.map(drop)
 }
@@ -135,11 +185,16 @@ async fn ask(cache: &Cache, turn: u64, action: &ScratchAction<'_>, limit: Durati
 fn begin_uploads(cache: &Rc<Cache>) {
     loop {
         let Some((object, pages)) = cache.scratch.spilled.borrow_mut().poll_upload() else { return };
-        if !cache.scratch.is_used.replace(true) {
-            cache.setup.view.scratch_spaces.fetch_add(1, Relaxed);
-            driver::spawn(keep_space(cache.clone()));
-        }
+        use_space(cache);
         driver::spawn(upload(cache.clone(), object, pages));
+    }
+}
+
+/// Notes that the space exists in object storage.
+pub(super) fn use_space(cache: &Rc<Cache>) {
+    if !cache.scratch.is_used.replace(true) {
+        cache.setup.view.scratch_spaces.fetch_add(1, Relaxed);
+        driver::spawn(keep_space(cache.clone()));
     }
 }
 
@@ -180,7 +235,7 @@ pub(super) async fn sweep(cache: Rc<Cache>) {
         join_all(moves.into_iter().map(|moved| move_copies(&cache, moved))).await;
         let objects = spilled.borrow().removals();
         let count = objects.len();
-        if count > 0 {
+        if count > 0 && may_remove(&cache) {
             match ask(&cache, turn, &ScratchAction::Remove(objects), ATTEMPT_LIMIT).await {
                 Ok(()) => spilled.borrow_mut().note_removed(count),
                 Err(error) => tracing::debug!(%error, "scratch objects stay until the next attempt"),
@@ -191,7 +246,9 @@ pub(super) async fn sweep(cache: Rc<Cache>) {
 
 /// If the copies cannot be read, they stay where they are. A query that needs them reports the reason.
 async fn move_copies(cache: &Rc<Cache>, moved: Move) {
-    if let Ok(pages) = read(cache, 0, moved.place, moved.blocks, driver::now().after(ATTEMPT_LIMIT)).await {
+    if let Ok(pages) = read(cache, 0, moved.place, moved.blocks, driver::now().after(ATTEMPT_LIMIT)).await
+        && !cache.ended.get()
+    {
         cache.scratch.spilled.borrow_mut().note_moved(moved, &pages);
         begin_uploads(cache);
     }
@@ -200,10 +257,11 @@ async fn move_copies(cache: &Rc<Cache>, moved: Move) {
 /// Shows page servers that the space is in use, and removes it when the cache ends. A sign of life is an empty object whose number
 /// is lower than all others, since page servers look at the first one.
 async fn keep_space(cache: Rc<Cache>) {
-    for object in (0..FIRST_OBJECT - 1).rev() {
+    for object in (1..=cache.scratch.next_sign.get()).rev() {
         if cache.sleep_or_end(SIGN_INTERVAL).await {
             break;
         }
+        cache.scratch.next_sign.set(object - 1);
         for attempt in 0..SIGN_ATTEMPTS {
             let renewed = async {
                 ask(&cache, attempt, &ScratchAction::Put { object, pages: &[] }, ATTEMPT_LIMIT).await?;
@@ -218,7 +276,9 @@ async fn keep_space(cache: Rc<Cache>) {
             }
         }
     }
-    if let Err(error) = ask(&cache, 0, &ScratchAction::RemoveAll, ATTEMPT_LIMIT).await {
+    if may_remove(&cache)
+        && let Err(error) = ask(&cache, 0, &ScratchAction::RemoveAll, ATTEMPT_LIMIT).await
+    {
         tracing::info!(%error, "scratch objects stay until a page server finds them abandoned");
     }
     cache.setup.view.scratch_spaces.fetch_sub(1, Relaxed);

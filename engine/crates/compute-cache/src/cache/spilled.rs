@@ -7,6 +7,7 @@ use std::{
     rc::Rc,
 };
 
+use backup::UnloggedRun;
 use vfs_abi::blocks::{FileRef, Lack};
 use wal::crc32c;
 use wire::page::{PAGE_BYTES, PAGES_MAX, SCRATCH_REMOVALS_MAX};
@@ -93,6 +94,42 @@ impl Spilled {
     /// An empty index for objects of this many pages.
     pub fn new(object_pages: usize) -> Self {
         Self { object_pages, open: FIRST_OBJECT, ..Self::default() }
+    }
+
+    /// Takes over the stored objects of an earlier cache, with their numbers of pages, and the copies in them. Its own objects are
+    /// numbered from `open` on.
+    pub fn adopt<'a>(
+        &mut self,
+        objects: &[(u64, u32)],
+        runs: impl Iterator<Item = (FileRef, &'a UnloggedRun)>,
+        open: u64,
+    ) {
+        self.open = open;
+        for (number, pages) in objects {
+            self.objects.insert(*number, Object { checksums: vec![0; *pages as usize], ..Object::default() });
+            self.pages += u64::from(*pages);
+        }
+        for (file, run) in runs {
+            let object = self.objects.get_mut(&run.object).expect("an index lists the objects of its runs");
+            let blocks = run.checksums.len() as u32;
+            object.checksums[run.first_page as usize..][..blocks as usize].copy_from_slice(&run.checksums);
+            object.needed += blocks;
+            self.needed += u64::from(blocks);
+            let place = Place { object: run.object, page: run.first_page, lack: Lack::Everything };
+            self.runs.insert((file.slot, file.incarnation, run.first_block), Run { blocks, place });
+        }
+        objects.iter().for_each(|(number, _)| self.release(*number, 0));
+    }
+
+    /// Number and pages of every object that object storage may have.
+    pub fn all_objects(&self) -> Vec<(u64, u32)> {
+        let used = self.objects.iter().map(|(number, object)| (*number, object.checksums.len() as u32));
+        used.chain(self.unneeded.iter().map(|number| (*number, 0))).collect()
+    }
+
+    /// The CRC-32C of the page at the place of a block.
+    pub fn checksum_at(&self, place: Place) -> u32 {
+        self.objects[&place.object].checksums[place.page as usize]
     }
 
     /// Whether further blocks should be spilled now.

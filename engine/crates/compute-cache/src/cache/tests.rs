@@ -245,6 +245,7 @@ impl Fixture {
             area: SharedArea::create(16 << 20, role, 1000).expect("memory"),
             pgdata: pgdata.clone(),
             user: None,
+            unlogged: None,
             limits: CacheLimits {
                 cache_bytes,
                 block_map_bytes: 1024 * vfs_abi::blocks::CHUNK_BYTES,

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use backup::{Contents, Plan, RelationPages, SmallFile, plan};
+use backup::{Contents, Plan, RelationPages, SmallFile, UnloggedNote, plan};
 use compute_cache::{
     AdvisoryFiles, BaseBackup, CacheSetup, ChangedFile, FreeSpaceMaps, PagesCommand, UploadedFiles, defer_files,
     draft_path, initial_block_map, write_pgdata,
@@ -21,14 +21,14 @@ use compute_postgres::{
     restore::{self, RestoreError},
     standby_settings,
 };
-use compute_proposer::{ElectedEvent, SessionCommand, SessionEvent, ThreadEnded};
+use compute_proposer::{ElectedEvent, SessionEvent, ThreadEnded};
 use pageclient::{BlockRead, ClientConfig};
 use pgtypes::{Lsn, SystemId};
 use wal::{Fork, PAGE_BYTES};
 use wire::page::ReaderRole;
 
 use super::{
-    Agent, AgentError, AttemptError, Event, FINISH_LIMIT, Outcome, Prepared, Source, free_space::MapUploader,
+    Agent, AgentError, AttemptError, Event, Outcome, Prepared, Source, free_space::MapUploader,
     hot_blocks::HotBlockUploader, random, written_to,
 };
 use crate::{page_service_config::PageServiceConfig, shard_map::ShardConfig};
@@ -73,7 +73,7 @@ impl Agent {
         };
         let asked = started.elapsed();
         let gaps = std::mem::take(&mut backup.lengths.gaps);
-        let plan = self.plan_of(elected, backup)?.with_slots();
+        let mut plan = self.plan_of(elected, backup)?.with_slots();
         let planned = started.elapsed();
         for path in &plan.contents.left_out {
             tracing::warn!(path, "not a file that a PGDATA may get from the page service: left out");
@@ -86,6 +86,13 @@ impl Agent {
             Ok(pages) => pages,
             Err(outcome) => return Ok(Err(outcome)),
         };
+        let mut unlogged = match self.fetch_unlogged(&plan, elected)? {
+            Ok(unlogged) => unlogged,
+            Err(outcome) => return Ok(Err(outcome)),
+        };
+        if let Some(unlogged) = &unlogged {
+            plan.contents.control.unlogged_lsn = unlogged.unlogged_lsn();
+        }
         let pgdata = self.data_dir.pgdata();
         self.clean_up_shared_memory();
         restore::discard_pgdata(&pgdata)?;
@@ -95,6 +102,7 @@ impl Agent {
         write_pgdata(&plan.contents, wal, &init_pages, &draft, &pgdata, user, &self.mailbox.interrupted)?;
         let written = started.elapsed();
         let blocks = initial_block_map(&plan.contents, &gaps, plan.begin(), service.evict)?;
+        unlogged.iter_mut().try_for_each(|unlogged| unlogged.restore(&pgdata, &blocks, user))?;
         let mut uploader = self.finish_pgdata(service, &plan.contents, &blocks)?;
         uploader.hot_blocks.inherit(&plan.contents.files);
         let control = &plan.contents.control;
@@ -132,6 +140,7 @@ impl Agent {
             raised,
             cache: Some((blocks, uploader)),
             slot_wal: Some(slot_wal),
+            unlogged,
         }))
     }
 
@@ -209,7 +218,7 @@ impl Agent {
 
     /// Repeats a request until it is answered without an error; `Err` if the attempt ends before. Meanwhile the status has the
     /// error, and the log has each new one.
-    fn ask_until_answered<T, E: std::fmt::Display>(
+    pub(super) fn ask_until_answered<T, E: std::fmt::Display>(
         &mut self,
         elected: &ElectedEvent,
         make: impl Fn(SyncSender<Result<T, E>>) -> PagesCommand,
@@ -275,7 +284,7 @@ impl Agent {
     }
 
     /// Tells the pages thread to serve blocks to the PostgreSQL that is about to start.
-    pub(super) fn serve_blocks(&mut self, prepared: &Prepared, area: &SharedArea) -> Result<(), ThreadEnded> {
+    pub(super) fn serve_blocks(&mut self, prepared: &mut Prepared, area: &SharedArea) -> Result<(), ThreadEnded> {
         let (Source::PageService(service), Some((blocks, _))) = (&self.settings.source, &prepared.cache) else {
             return Ok(());
         };
@@ -287,6 +296,7 @@ impl Agent {
             area: area.clone(),
             pgdata: self.data_dir.pgdata(),
             user: self.settings.user.clone(),
+            unlogged: prepared.unlogged.take(),
             limits: service.cache_limits(),
             lag_limits: self.settings.config.backpressure.lag_limits(),
             proposer: self.status.proposer().clone(),
@@ -362,6 +372,7 @@ impl Agent {
         let followed = newest.and_then(|newest| {
             let replaced = uploader.files.follow(&newest, write).map_err(|error| error.to_string())?;
             uploader.hot_blocks.inherit(&newest);
+            uploader.last_unlogged = newest.into_iter().find(|file| file.path == UnloggedNote::PATH);
             Ok(replaced)
         });
         match followed {
@@ -381,13 +392,8 @@ impl Agent {
         true
     }
 
-    /// After a clean stop: waits until all WAL is committed, then uploads changed configuration files, statistics, free-space
-    /// maps and the list of hot blocks.
+    /// After a clean stop: uploads changed configuration files, statistics, free-space maps and the list of hot blocks.
     pub(super) fn finish_with_pages(&mut self, mut uploader: AdvisoryUploader) -> Result<(), AgentError> {
-        let (reply, answer) = sync_channel(1);
-        self.proposer.send(SessionCommand::Finish { limit: FINISH_LIMIT, reply })?;
-        let committed = answer.recv().map_err(|_| ThreadEnded)?;
-        tracing::info!(?committed, "PostgreSQL was shut down cleanly");
         let files = match uploader.files.changed_at_stop() {
             Ok(files) => files,
             Err(error) => {
@@ -396,15 +402,29 @@ impl Agent {
             }
         };
         if !files.is_empty() {
-            let (reply, answer) = sync_channel(1);
-            self.send_to_pages(PagesCommand::UploadFiles { files, reply })?;
-            let (taken, trouble) = self.wait_for_upload(&answer, None).map_err(|_| ThreadEnded)?;
-            self.metrics.files_kept.inc_by(taken.iter().filter(|file| !file.is_removal()).count() as u64);
-            uploader.note(&taken, trouble);
+            self.upload_at_end(&mut uploader, files)?;
         }
         self.finish_maps(&mut uploader.maps);
         self.finish_hot_blocks(&mut uploader.hot_blocks);
         Ok(())
+    }
+
+    /// Uploads files after PostgreSQL's end, and waits for that. Returns the error, if the page service has not taken all.
+    pub(super) fn upload_at_end(
+        &mut self,
+        uploader: &mut AdvisoryUploader,
+        files: Vec<ChangedFile>,
+    ) -> Result<Option<String>, ThreadEnded> {
+        // An earlier upload must not overtake this one: it may remove the same file.
+        if let Some((answer, _)) = uploader.in_flight.take() {
+            self.wait_for_upload(&answer, None).map_err(|_| ThreadEnded)?;
+        }
+        let (reply, answer) = sync_channel(1);
+        self.send_to_pages(PagesCommand::UploadFiles { files, reply })?;
+        let (taken, trouble) = self.wait_for_upload(&answer, None).map_err(|_| ThreadEnded)?;
+        self.metrics.files_kept.inc_by(taken.iter().filter(|file| !file.is_removal()).count() as u64);
+        uploader.note(&taken, trouble.clone());
+        Ok(trouble)
     }
 }
 
@@ -417,6 +437,8 @@ pub(super) struct AdvisoryUploader {
     /// The pending request for the last primary's configuration files. Set from the promotion of this replica until the files are
     /// applied.
     newest: Option<Receiver<Result<Vec<SmallFile>, String>>>,
+    /// The note of unlogged relations among those files.
+    pub(super) last_unlogged: Option<SmallFile>,
     logged_error: Option<String>,
     pub(super) maps: MapUploader,
     pub(super) hot_blocks: HotBlockUploader,
@@ -430,6 +452,7 @@ impl AdvisoryUploader {
             next_check: Instant::now() + ADVISORY_INTERVAL,
             in_flight: None,
             newest: None,
+            last_unlogged: None,
             logged_error: None,
             maps: MapUploader::new(maps),
             hot_blocks: HotBlockUploader::new(),
@@ -450,7 +473,9 @@ impl AdvisoryUploader {
     fn note(&mut self, taken: &[ChangedFile], trouble: Option<String>) {
         for file in taken {
             // Users take the second line as proof that their change of a setting is safe.
-            if file.is_removal() {
+            if file.name == UnloggedNote::PATH {
+                tracing::debug!("the note of unlogged tables is stored or withdrawn");
+            } else if file.is_removal() {
                 tracing::info!(file = file.name, "the page service drops outdated statistics");
             } else {
                 let bytes = file.contents.len();

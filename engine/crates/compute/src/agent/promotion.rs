@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use backup::UnloggedNote;
 use compute_cache::PagesCommand;
 use compute_postgres::{PostgresEvent, restore};
 use compute_proposer::{Attachment, ElectedEvent, KillSlot, SessionCommand, SessionEvent, ThreadEnded};
@@ -21,7 +22,7 @@ use wire::page::ReaderRole;
 
 use super::{
     Agent, AttemptError, Event, Outcome, replay_obstacles::ReplayObstacles, replay_rate::ReplayRate, replica::Replica,
-    run::Launched,
+    run::Launched, unlogged::note_wait_limit,
 };
 use crate::status::State;
 
@@ -114,10 +115,18 @@ impl Agent {
                 return self.abort_promotion(replica, aborted).map(|outcome| (grant, outcome));
             }
         };
-        let Replica { postgres, area, blocks, mut uploader, segment_bytes, system_id } = replica;
         // Wait for the last primary's configuration files before the page client changes its role. That change opens new
         // connections, over which a pending request would be sent again.
-        self.follow_configuration(&mut uploader, FILES_WAIT_LIMIT);
+        let wait_limit = note_wait_limit(&elected, &replica.blocks).unwrap_or(FILES_WAIT_LIMIT);
+        self.follow_configuration(&mut replica.uploader, wait_limit);
+        let (log, end) = (self.settings.config.log_id(), elected.end_of_log.record_end);
+        if UnloggedNote::among(replica.uploader.last_unlogged.as_slice(), log, end).is_some() {
+            let reason = "the last primary has left unlogged tables, which only a cold start keeps".to_owned();
+            return self
+                .abort_promotion(replica, Aborted::Over(Outcome::Retry(reason)))
+                .map(|outcome| (grant, outcome));
+        }
+        let Replica { postgres, area, blocks, uploader, segment_bytes, system_id } = replica;
         area.configuration.set_outdated(!uploader.has_last_files());
         self.send_to_pages(PagesCommand::ChangeRole(ReaderRole::Writer { term: grant.term }))?;
         postgres.reload();

@@ -216,6 +216,7 @@ impl Agent {
             raised,
             cache: Some((blocks, uploader)),
             slot_wal: None,
+            unlogged: None,
         }))
     }
 
@@ -304,7 +305,7 @@ impl Agent {
         let area = SharedArea::create(prepared.segment_bytes, ROLE_REPLICA, lease_wait_ms)?;
         *self.metrics.area.lock().unwrap_or_else(PoisonError::into_inner) = Some(area.clone());
         let launch = self.launch(Ballot::default(), &[], &prepared, &area)?;
-        self.serve_blocks(&prepared, &area)?;
+        self.serve_blocks(&mut prepared, &area)?;
         let _threads = self.spare_disk(&prepared, &area)?;
         let _watch = DiskWatch::start(self.settings.budgets, self.data_dir.pgdata(), area.clone())?;
         self.runs += 1;

@@ -3,19 +3,19 @@
 use std::{
     fs,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, mpsc::sync_channel},
     time::{Duration, Instant},
 };
 
 use compute_cache::PagesCommand;
 use compute_postgres::{Postgres, PostgresEvent, Recount, SharedArea, Superuser, postmaster_status};
-use compute_proposer::{Attachment, ElectedEvent, FramerError, KillSlot, SessionCommand, SessionEvent};
+use compute_proposer::{Attachment, ElectedEvent, FramerError, KillSlot, SessionCommand, SessionEvent, ThreadEnded};
 use pgformat::{ControlFile, DatabaseState};
 use pgtypes::Term;
 use vfs_abi::ROLE_WRITER;
 
 use super::{
-    Agent, AttemptError, Event, GOOD_RUN, Outcome, Prepared, READY_INTERVAL,
+    Agent, AttemptError, Event, FINISH_LIMIT, GOOD_RUN, Outcome, Prepared, READY_INTERVAL,
     cold_start::{ADVISORY_INTERVAL, AdvisoryUploader},
     disk_watch::DiskWatch,
     run_end::{RunEnd, StopEscalation},
@@ -30,6 +30,8 @@ const NO_QUORUM_LIMIT: Duration = Duration::from_secs(3);
 pub(super) enum Launched {
     /// PostgreSQL was started as the writer.
     AsWriter,
+    /// The same, with the unlogged relations of a clean stop.
+    WithUnlogged,
     /// PostgreSQL was a replica and was promoted.
     Promoted,
 }
@@ -54,7 +56,8 @@ impl Agent {
         *self.metrics.area.lock().unwrap_or_else(PoisonError::into_inner) = Some(area.clone());
         let kill_switch: KillSlot = Arc::new(Mutex::new(None));
         let launch = self.launch(elected.ballot, &elected.holders, &prepared, &area)?;
-        self.serve_blocks(&prepared, &area)?;
+        let launched = if prepared.unlogged.is_some() { Launched::WithUnlogged } else { Launched::AsWriter };
+        self.serve_blocks(&mut prepared, &area)?;
         let _threads = self.spare_disk(&prepared, &area)?;
         let _watch = DiskWatch::start(self.settings.budgets, pgdata.clone(), area.clone())?;
         let _fetch = prepared.slot_wal.take().map(|wal| wal.start(area.clone())).transpose()?;
@@ -74,7 +77,7 @@ impl Agent {
         *kill_switch.lock().unwrap_or_else(PoisonError::into_inner) = Some(postgres.kill_switch());
         self.metrics.postgres_starts.inc();
         let uploader = prepared.cache.take().map(|(_, uploader)| uploader);
-        self.run_writer(elected, postgres, &area, uploader, &kill_switch, Launched::AsWriter)
+        self.run_writer(elected, postgres, &area, uploader, &kill_switch, launched)
     }
 
     /// Watches the writer's PostgreSQL until it has ended, and cleans up.
@@ -89,7 +92,7 @@ impl Agent {
     ) -> Result<Outcome, AttemptError> {
         // The first writer of a branch has none either, but a branch is to cost nothing until it is used.
         let has_statistics =
-            launched == Launched::AsWriter && uploader.as_ref().is_none_or(AdvisoryUploader::has_statistics);
+            launched != Launched::Promoted && uploader.as_ref().is_none_or(AdvisoryUploader::has_statistics);
         let recounts = !has_statistics && elected.ballot.term > Term(1);
         let mut ended = self.supervise(&postgres, area, uploader.as_mut(), launched, recounts);
         if self.stop_requests == 0 && !ended.is_explained() {
@@ -99,6 +102,9 @@ impl Agent {
         self.status.fields().slots = None;
         let disk = postgres.reap()?;
         self.status.fields().postgres_pid = None;
+        if let Some(uploader) = &mut uploader {
+            self.finish_log(uploader, &ended, launched)?;
+        }
         self.send_to_pages(PagesCommand::StopServing)?;
         self.status.cache().set_blocks(None);
         if ended.is_clean() {
@@ -112,6 +118,30 @@ impl Agent {
             ended.was_demoted = true;
         }
         Ok(ended.outcome(self.stop_requests > 0))
+    }
+
+    /// If PostgreSQL is shut down: waits until all its WAL is committed, and keeps its unlogged relations.
+    fn finish_log(
+        &mut self,
+        uploader: &mut AdvisoryUploader,
+        ended: &RunEnd,
+        launched: Launched,
+    ) -> Result<(), ThreadEnded> {
+        let unlogged_lsn = self.unlogged_lsn_if_shut_down();
+        // A start that has failed hands on the relations that it was given.
+        let has_kept = launched == Launched::WithUnlogged && unlogged_lsn.is_some();
+        if !ended.is_clean() && (!has_kept || ended.fenced || !ended.demoted.is_empty()) {
+            return Ok(());
+        }
+        let (reply, answer) = sync_channel(1);
+        self.proposer.send(SessionCommand::Finish { limit: FINISH_LIMIT, reply })?;
+        let committed = answer.recv().map_err(|_| ThreadEnded)?;
+        if ended.is_clean() {
+            tracing::info!(?committed, "PostgreSQL was shut down cleanly");
+        }
+        committed
+            .zip(unlogged_lsn)
+            .map_or(Ok(()), |(end, unlogged_lsn)| self.keep_unlogged(uploader, end, unlogged_lsn))
     }
 
     pub(super) fn superuser(&self) -> Superuser {
@@ -191,7 +221,9 @@ impl Agent {
             }
             let Some(event) = self.next_event(Some(wait)) else {
                 let is_up = || match launched {
-                    Launched::AsWriter => postmaster_status(pgdata).as_deref() == Some("ready"),
+                    Launched::AsWriter | Launched::WithUnlogged => {
+                        postmaster_status(pgdata).as_deref() == Some("ready")
+                    }
                     // `postmaster.pid` has said "ready" since PostgreSQL was a replica, so only `pg_control` shows the end of the
                     // promotion.
                     Launched::Promoted => is_in_production(pgdata),

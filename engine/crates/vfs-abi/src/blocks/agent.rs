@@ -76,6 +76,21 @@ impl<'a> BlockMap<'a> {
         Ok(())
     }
 
+    /// Marks these blocks of a newly added, unlogged file as spilled: the agent has their copies from an earlier server. Only for a
+    /// map that no PostgreSQL process uses yet.
+    ///
+    /// # Errors
+    /// No free chunk.
+    pub fn add_spilled(&self, file: FileRef, first: u32, end: u32, signals: &impl Signals) -> Result<(), MapFull> {
+        for block in first..end.min(FILE_BLOCKS_MAX) {
+            if let Some(chunk) = self.take_chunk(file, block, signals)? {
+                let word = self.chunk_block(chunk, block % CHUNK_BLOCKS);
+                word.store(Word(word.load(Relaxed)).with(Kind::Absent).spilled().unlogged().0, Relaxed);
+            }
+        }
+        Ok(())
+    }
+
     /// Publishes that WAL below `commit_lsn` is durable on a quorum (on a replica: replayed). The position only rises.
     pub fn set_commit_lsn(&self, commit_lsn: u64) {
         self.wide(wide::COMMIT_LSN).fetch_max(commit_lsn, SeqCst);

@@ -25,7 +25,7 @@ def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, time
         raise CommandFailed(f"{lakebase.name} has no stream that a standby could follow: set spec.backup.stream")
     if cancel:
         _carry_out(lakebase, person, RequestKind.CANCEL_HANDOVER, timeout)
-        person.tell(f"the handover is cancelled: {lakebase.name} goes on, with empty unlogged tables")
+        person.tell(f"the handover is cancelled: {lakebase.name} goes on")
         return
     for line in leftovers(lakebase, status):
         person.tell(line)

@@ -25,9 +25,9 @@ _UNLOGGED_WORDS = {"r": "these unlogged tables lose their rows", "S": "these unl
 
 def leftovers(lakebase: Target, status: ClusterStatus) -> Iterator[str]:
     """Yields a sentence for each kind of thing that does not move."""
-    yield "sessions are disconnected and unlogged tables are emptied, as in a failover, also if you cancel the handover"
+    yield "sessions are disconnected and unlogged tables are emptied, as in a failover"
     slots = {slot.name for slot in status.slots or ()}
-    # A lakebase without a primary, as in its sleep, has no unlogged rows left.
+    # A lakebase without a primary, as in its sleep, cannot list its unlogged tables.
     if status.holds("Available") and status.sleep is None:
         try:
             with lakebase.superuser() as ask:

@@ -59,7 +59,7 @@ def uses(
         yield Awake("Replication", "there is a replication slot that a sleep would lose")
     if keeps_unlogged and any(report.unlogged_tables for report in reports):
         way_out = "truncate them, or set compute.sleepEmptiesUnloggedTables to true"
-        yield Awake("UnloggedTables", f"a sleep would empty unlogged tables: {way_out}")
+        yield Awake("UnloggedTables", f"unlogged tables have 1 GiB or more, which a sleep may fail to save: {way_out}")
     if followers := {each.role for each in sessions if each.kind == "replication"}:
         yield Awake("Replication", f"a replication connection of {_listed(followers)} is open")
     recent = {each.role for report in reports for each in report.recent if each.idle_ms < period_ms}
