@@ -40,9 +40,13 @@ CREATE TABLE pages (id int PRIMARY KEY, host text REFERENCES sites (host) ON DEL
 CREATE TABLE tokens (id int PRIMARY KEY, tenant_id int, site int REFERENCES sites ON DELETE CASCADE);
 INSERT INTO sites VALUES (1, 7, 'a.example'); INSERT INTO pages VALUES (1, 'a.example'); INSERT INTO tokens VALUES (1, 7, 1);
 CREATE TABLE audit (tenant_id int, line text);
+CREATE TABLE calls (id int, deal int); CREATE TABLE calls_1 (FOREIGN KEY (deal) REFERENCES deals) INHERITS (calls);
+CREATE TABLE paid_calls (price int) INHERITS (calls); CREATE TABLE own_calls (tenant_id int) INHERITS (calls);
 CREATE FUNCTION tenant_named(text) RETURNS int STABLE LANGUAGE sql AS 'SELECT id FROM tenants WHERE name = $1';
 INSERT INTO tenants VALUES (7, 'acme'), (8, 'other'); INSERT INTO users VALUES (70, 7), (80, 8);
 INSERT INTO deals VALUES (71, 7), (81, 8), (1, NULL); INSERT INTO labels SELECT id, 'hot' FROM deals, generate_series(1, 2);
+INSERT INTO calls_1 VALUES (1, 71), (2, 81); INSERT INTO paid_calls VALUES (3, 71, 5), (4, 81, 5);
+INSERT INTO own_calls VALUES (5, 71, 8), (6, NULL, 7);
 INSERT INTO bids VALUES (1, 71, 80, 10), (2, 71, NULL, 10); INSERT INTO audit VALUES (7, 'joined'), (8, 'joined')
 """
 
@@ -84,6 +88,18 @@ HISTORIES = {
     ),
     "a key has a label that the past lacks": History(
         "INSERT INTO quotas VALUES (7, 'new', 'disk')", kept="ALTER TYPE kind ADD VALUE 'new'"
+    ),
+    "a row that has moved to a new child is not doubled": History(
+        "DELETE FROM calls WHERE id = 1; INSERT INTO calls_2 VALUES (1, 71); INSERT INTO long_calls VALUES (7, 71, 60)",
+        kept="SET ROLE app; CREATE TABLE calls_2 () INHERITS (calls); CREATE TABLE long_calls (minutes int) INHERITS (calls)",
+    ),
+    "a child with columns of its own goes back with its parent": History(
+        "UPDATE paid_calls SET price = 0 WHERE deal = 71",
+        kept="UPDATE paid_calls SET price = 6 WHERE deal = 81",
+        condition="calls.deal = 71",
+    ),
+    "but its own condition comes before the foreign key of its parent": History(
+        "UPDATE calls SET id = -id WHERE id IN (1, 3, 6)", kept="UPDATE calls SET id = -id WHERE id IN (2, 4, 5)"
     ),
     "a skipped table does not hide the commit of another customer": History(
         "UPDATE bids SET amount = 0 WHERE id = 2",

@@ -13,6 +13,11 @@ from lakebase_operator.platform.history.undo_command import undo_command
         ("app", ["truncated s.a", "1,300 rows updated in s.b"], ["revert", "7"]),
         ("app", ["dropped s.a"], ["recover", "--table=s.a", "--database=app", "--before", "7"]),
         ('"$(a)"""', ['dropped s."\';b"'], ["recover", '--table=s."\';b"', '--database=$(a)"', "--before", "7"]),
+        (
+            "app",
+            ["dropped chunks of s.a", "truncated s.a"],
+            ["recover", "--table=s.a", "--database=app", "--before", "7"],
+        ),
         ("app", ["dropped s.a", "dropped s.b"], ["recover", "--database=app", "--before", "7"]),
         ("shop", ["dropped the database"], ["recover", "--database=shop", "--before", "7"]),
         ("app", ["dropped index s.a_pkey"], ["psql", "--before", "7"]),

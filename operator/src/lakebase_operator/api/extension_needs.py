@@ -22,6 +22,8 @@ class Jobs:
     """Settings with which no job starts."""
     detach: str = ""
     """Set if the jobs are subscriptions, which also stop after a restore: takes the place of `stop` in a branch."""
+    is_cached: bool = True
+    """The scheduler reads the table again only when the extension's functions or triggers tell it to."""
 
 
 @dataclass(frozen=True)
@@ -121,6 +123,7 @@ NEEDS: Mapping[str, Needs] = {
             "part_config",
             "automatic_maintenance = 'off' WHERE automatic_maintenance = 'on'",
             {"pg_partman_bgw.dbname": ""},
+            is_cached=False,
         ),
     ),
     "pg_qualstats": Needs(library="pg_qualstats"),

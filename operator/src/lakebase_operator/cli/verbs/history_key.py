@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from lakebase_operator.cli.verbs.past_wal import Write
 from lakebase_operator.cli.verbs.undo.sessions import readable
+from lakebase_operator.cli.verbs.undo.tables import descendants
 from lakebase_operator.platform.history.servers import Bytes, Reply, Servers, Unanswered, written
 from lakebase_operator.postgres.psql import Session, literal
 from lakebase_operator.user_messages import CommandFailed
@@ -33,7 +34,7 @@ WITH RECURSIVE bases (type, base) AS (
 SELECT attrelid::int8 AS table, attname AS name, attlen AS length, attalign AS alignment, attnum AS number,
   coalesce((SELECT typname FROM bases JOIN pg_type t ON t.oid = base WHERE type = atttypid AND typtype = 'b'), '') AS type,
   EXISTS (SELECT FROM pg_constraint WHERE conrelid = attrelid AND contype = 'p' AND attnum = ANY (conkey)) AS is_key
-FROM pg_attribute WHERE attnum > 0 AND attrelid IN (SELECT {oid} UNION SELECT relid FROM pg_partition_tree({oid}))
+FROM pg_attribute WHERE attnum > 0 AND attrelid IN ({family})
 ORDER BY attrelid, attnum
 """
 
@@ -60,7 +61,7 @@ class RowKey:
     values: Mapping[str, bytes]
     """By the name of the column, as they are stored."""
     layouts: Mapping[int, Sequence[StoredColumn]]
-    """By the OID of the table and of each present partition."""
+    """By the OID of the table and of each present partition or child."""
 
     async def is_among(self, servers: Servers, database: int, table: int, write: Write, lsn: int) -> bool:
         """Whether one of the written versions has the values. lsn: before the writer's commit. Raises: Unanswered."""
@@ -89,7 +90,7 @@ class _Tuples(Reply):
 def read_key(session: Session, table: int, typed: Sequence[str]) -> RowKey:
     """typed: each `COLUMN=VALUE`, or the value of a primary key of one column. Raises: CommandFailed."""
     layouts: dict[int, list[StoredColumn]] = {}
-    for column in session.rows(StoredColumn, _COLUMNS.format(oid=table)):
+    for column in session.rows(StoredColumn, _COLUMNS.format(family=descendants(table))):
         layouts.setdefault(column.table, []).append(column)
     values: dict[str, bytes] = {}
     for text in typed:

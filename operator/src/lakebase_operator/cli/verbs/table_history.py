@@ -33,7 +33,6 @@ class FoundTable:
 
     database: int
     oid: int
-    has_heirs: bool
     key: RowKey | None
     rows_min: int
 
@@ -63,7 +62,7 @@ def find_table(shell: PrimaryShell, database: str, name: str, key: Sequence[str]
     """name: as in SQL; without a schema, in `public`. key: as `--key` takes it. Raises: CommandFailed."""
     with connect(shell, database, "--table") as session:
         found = session.run(f"""
-            SELECT d.oid, c.oid, relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid)
+            SELECT d.oid, c.oid
             FROM pg_database d, pg_class c, CAST({literal(name)} AS text) AS typed
             WHERE datname = current_database() AND relkind IN ('r', 'p') AND relpersistence <> 't' AND c.oid >= 16384
               AND c.oid = to_regclass(CASE cardinality(parse_ident(typed)) WHEN 1 THEN 'public.' || typed ELSE typed END)
@@ -73,9 +72,9 @@ def find_table(shell: PrimaryShell, database: str, name: str, key: Sequence[str]
                 f"--table: the database {printable(database.encode())} has no table {printable(name.encode())}: "
                 "write it as SCHEMA.TABLE, or add --database. Without --table, `history` lists dropped tables"
             )
-        database_oid, oid, has_heirs = found[0].split("|")
+        database_oid, oid = found[0].split("|")
         values = read_key(session, int(oid), key) if key else None
-    return FoundTable(int(database_oid), int(oid), has_heirs == "t", values, rows_min)
+    return FoundTable(int(database_oid), int(oid), values, rows_min)
 
 
 async def list_table_history(
@@ -88,11 +87,7 @@ async def list_table_history(
     limit: int,
 ) -> Listing:
     """Returns the newest entries after `since`, up to `until`. Raises: Unanswered."""
-    remarks = (
-        ["inheritance children of the table are not included: list each with its own --table"]
-        if table.has_heirs
-        else []
-    )
+    remarks: list[str] = []
     extent, after, through = await find_span(servers, since, until, remarks)
     if extent.behind and through == extent.newest_lsn:
         remarks.append(
@@ -217,9 +212,11 @@ class _Search:
             self.after = commit.lsn + commit.size
             self._remarks.append(f"commits before position {written(self.after)} are not listed: {error}")
             return False
-        transaction.deeds = tuple(
-            sorted(f"{verb} {(later.get(oid) or earlier[oid]).name}" for oid, verb in verbs.items())
-        )
+        names = {
+            oid: f"chunks of {self._layout.name}" if part.is_chunk and oid != table.oid else part.name
+            for oid, part in {**earlier, **later}.items()
+        }
+        transaction.deeds = tuple(sorted({f"{verb} {names[oid]}" for oid, verb in verbs.items()}))
         files = {**self._layout.files, **{part.file: oid for oid, part in earlier.items()}}
         filled = frozenset(later[oid].file for oid in rewritten)
         transaction.layout = _Layout(self._layout.name, files, filled)
@@ -236,7 +233,7 @@ class _Search:
         self._remarks += (f"rows of {name} are not counted while it is unlogged or foreign" for name in unlogged)
         if key := self._table.key:
             gone = (part.name for oid, part in parts.items() if oid not in key.layouts)
-            self._remarks += (f"--key does not search {name}, which is no longer a partition" for name in gone)
+            self._remarks += (f"--key does not search {name}, which is no longer a part of the table" for name in gone)
 
 
 def _own_end(ends: Mapping[int, End], commit: Commit) -> End | None:

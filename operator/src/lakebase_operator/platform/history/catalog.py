@@ -43,6 +43,11 @@ class Row(Reply):
         return self.columns[_RELKIND - 1 + self._shift :][:1] == b"p"
 
     @property
+    def is_chunk(self) -> bool:
+        """Whether a row of `pg_class` has a name that TimescaleDB gives the children of a hypertable."""
+        return re.fullmatch(r"_hyper_\d+_\d+_chunk", self.name) is not None
+
+    @property
     def relrewrite(self) -> int:
         """Of a row of `pg_class`."""
         return self.number(_RELREWRITE + self._shift)
@@ -114,6 +119,14 @@ class Catalog:
     async def name(self, catalog: int, oid: int) -> str:
         """Returns the name of a database or a schema; for a dropped one, its last name."""
         return (await self._row(catalog, oid, _NAME)).name
+
+    async def hypertables(self, tables: Sequence[Row]) -> dict[int, Row]:
+        """Returns the parent of each chunk among these rows of `pg_class`, by the chunk's OID."""
+        chunks = [row.number(OID) for row in tables if row.is_chunk]
+        links = await self.versions(PG_INHERITS, INHRELID, chunks) if chunks else []
+        oids, names = {link.number(INHPARENT) for link in links}, slice(_NAME.start, RELNAMESPACE + 4)
+        parents = {oid: await self._row(PG_CLASS, oid, names) for oid in oids}
+        return {link.number(INHRELID): parents[link.number(INHPARENT)] for link in links}
 
     async def _row(self, catalog: int, oid: int, needed: slice) -> Row:
         rows = await self.versions(catalog, OID, [oid])

@@ -1,4 +1,4 @@
-"""Follows a table and its partitions through the catalogs of the past: which files had their rows, and what replaced those."""
+"""Follows a table and its parts through the catalogs of the past: which files had their rows, and what replaced those."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -21,16 +21,17 @@ from lakebase_operator.platform.history.transaction_text import removals
 
 @dataclass(frozen=True)
 class Part:
-    """A table or a partition at one moment."""
+    """A table, a partition or a child at one moment."""
 
     name: str
     file: int
     """0 for a partitioned or a foreign table."""
     is_logged: bool
+    is_chunk: bool
 
 
 Parts = Mapping[int, Part]
-"""A table and all its partitions by OID; empty if the table does not exist."""
+"""A table and all its partitions or children by OID; empty if the table does not exist."""
 
 
 async def read_parts(catalog: Catalog, table: int, visible: Callable[[Sequence[Row]], Awaitable[list[Row]]]) -> Parts:
@@ -39,7 +40,7 @@ async def read_parts(catalog: Catalog, table: int, visible: Callable[[Sequence[R
     level = [table]
     while level:
         rows += (found := await visible(await catalog.versions(PG_CLASS, OID, level)))
-        parents = [row.number(OID) for row in found if row.relkind == b"p"]
+        parents = [row.number(OID) for row in found if row.relkind in (b"p", b"r")]
         links = await visible(await catalog.versions(PG_INHERITS, INHPARENT, parents)) if parents else []
         level = [link.number(INHRELID) for link in links]
     oids = sorted({row.number(RELNAMESPACE) for row in rows})
@@ -49,13 +50,17 @@ async def read_parts(catalog: Catalog, table: int, visible: Callable[[Sequence[R
             f"{schemas[row.number(RELNAMESPACE)]}.{row.name}",
             row.number(RELFILENODE),
             row.is_permanent and row.relkind != b"f",
+            row.is_chunk,
         )
         for row in rows
     }
 
 
 async def changed_parts(catalog: Catalog, table: int, before: Parts, after: Parts) -> dict[int, str]:
-    """Returns a verb for each part that the catalog's transaction has added, removed, or given a new file. Raises: Unanswered."""
+    """Returns a verb for each part that the catalog's transaction has added, removed, or given a new file. Raises: Unanswered.
+
+    A new chunk has none, since any INSERT may add one.
+    """
     if table not in before:
         return {table: "created"}
     gone = [
@@ -64,4 +69,5 @@ async def changed_parts(catalog: Catalog, table: int, before: Parts, after: Part
     removed = await removals(catalog, await catalog.versions(PG_CLASS, RELFILENODE, gone)) if gone else []
     verbs = {row.number(OID): verb for verb, row in removed if row.number(OID) in before}
     verbs |= {oid: "detached" for oid, verb in verbs.items() if oid not in after and verb != "dropped"}
-    return verbs | {oid: "added partition" for oid in after if oid not in before}
+    added = "added child" if before[table].file else "added partition"
+    return verbs | {oid: added for oid, part in after.items() if oid not in before and not part.is_chunk}

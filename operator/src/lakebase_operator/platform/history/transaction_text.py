@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from lakebase_operator.platform.history.catalog import (
     OID,
@@ -36,10 +36,15 @@ async def named_deeds(catalog: Catalog, notes: Sequence[Note]) -> list[str]:
         versions = await catalog.before(versions) + await catalog.after(versions)
     tables = {row.number(RELFILENODE): row for row in versions if row.relkind in _TABLES}
     counted = [note for note in notes if note.file in tables and tables[note.file].number(OID) not in rewritten]
-    deeds += [(text, tables[file]) for text, file in _counts(counted)]
+    hypertables = await catalog.hypertables(versions)
+    deeds = _of_hypertables(deeds, hypertables)
+    known_as = {file: hypertables.get(row.number(OID), row) for file, row in tables.items()}
+    by_oid = {row.number(OID): row for row in known_as.values()}
+    deeds += [(text, by_oid[oid]) for text, oid in _counts(counted, lambda file: known_as[file].number(OID))]
     oids = sorted({row.number(RELNAMESPACE) for _, row in deeds})
     schemas = dict(zip(oids, await asyncio.gather(*(catalog.name(PG_NAMESPACE, oid) for oid in oids)), strict=True))
     named = [f"{text} {schemas[row.number(RELNAMESPACE)]}.{row.name}" for text, row in deeds]
+    named = [it for it in named if " in _timescaledb_catalog." not in it]
     # A removed file that `pg_class` does not name belongs to a catalog of the relation map.
     return named + numbered_deeds([note for note in notes if note.rows and note.file not in known])
 
@@ -67,10 +72,19 @@ async def removals(catalog: Catalog, versions: Sequence[Row]) -> list[tuple[str,
     return sorted(deeds, key=lambda deed: (deed[0], deed[1].name))
 
 
-def _counts(notes: Sequence[Note]) -> list[tuple[str, int]]:
-    """Returns the words for each count, and its file, largest first; none for a small transaction."""
+def _of_hypertables(deeds: Sequence[tuple[str, Row]], hypertables: Mapping[int, Row]) -> list[tuple[str, Row]]:
+    """Makes one deed of those on the chunks of a hypertable, or none if the whole table has the same."""
+    whole = {(verb, row.number(OID)) for verb, row in deeds}
+    parents = ((verb, hypertables.get(row.number(OID))) for verb, row in deeds)
+    partly = {(verb, it.number(OID)): it for verb, it in parents if it and (verb, it.number(OID)) not in whole}
+    others = [(verb, row) for verb, row in deeds if row.number(OID) not in hypertables]
+    return [*((f"{verb} chunks of", row) for (verb, _), row in partly.items()), *others]
+
+
+def _counts(notes: Sequence[Note], table: Callable[[int], int] = lambda file: file) -> list[tuple[str, int]]:
+    """Returns the words for each count, and the `table` of its files, largest first; none for a small transaction."""
     rows = Counter[tuple[Kind, int]]()
     for note in notes:
-        rows[note.kind, note.file] += note.rows
+        rows[note.kind, table(note.file)] += note.rows
     counts = (+rows).most_common() if rows.total() >= LARGE_ROWS else []
     return [(f"{count:,} row{'s' * (count > 1)} {kind.name.lower()} in", file) for (kind, file), count in counts]

@@ -5,8 +5,8 @@ import shlex
 from collections.abc import Sequence
 
 _NAME = r'(?:[a-z_][a-z0-9_$]*|"(?:[^"]|"")*")'
-_ROWS = re.compile(rf"(?:truncated|[\d,]+ rows? (?:inserted|updated|deleted) in) {_NAME}\.{_NAME}")
-_DROP = re.compile(rf"dropped ({_NAME}\.{_NAME})")
+_ROWS = re.compile(rf"(?:truncated(?: chunks of)?|[\d,]+ rows? (?:inserted|updated|deleted) in) {_NAME}\.{_NAME}")
+_DROP = re.compile(rf"dropped (?:chunks of )?({_NAME}\.{_NAME})")
 
 
 def undo_command(xid: int, database: str, deeds: Sequence[str]) -> str:
@@ -16,7 +16,8 @@ def undo_command(xid: int, database: str, deeds: Sequence[str]) -> str:
     if re.fullmatch(_NAME, database):
         name = database[1:-1].replace('""', '"') if database[0] == '"' else database
         where = f"--database={shlex.quote(name)} --before {xid}"
-        if len(deeds) == 1 and (table := _DROP.fullmatch(deeds[0])):
+        # TRUNCATE drops the chunks of a hypertable.
+        if deeds and (table := _DROP.fullmatch(deeds[0])) and set(deeds[1:]) <= {f"truncated {table[1]}"}:
             return f"recover --table={shlex.quote(table[1])} {where}"
         if "dropped the database" in deeds or any(map(_DROP.fullmatch, deeds)):
             return f"recover {where}"

@@ -8,15 +8,16 @@ block with such a row cannot be all-visible at that moment. A table that got a n
 The search covers the tables of all owners, so none of their code may run. See `open_reader`.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 
+from lakebase_operator.cli.verbs.undo.hypertables import CHUNK_CATALOGS, OWN_TABLES
 from lakebase_operator.cli.verbs.undo.logins import readers_session, reserve_branch
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, copy_rows, readable
 from lakebase_operator.cli.verbs.undo.tables import Table, oid_array, read_tables
-from lakebase_operator.cli.verbs.undo.temporary import lasting_catalogs
+from lakebase_operator.cli.verbs.undo.temporary import incidental_relations, lasting_catalogs
 from lakebase_operator.cli.verbs.undo.written import FindBlocks
 from lakebase_operator.postgres.psql import Session, literal
 from lakebase_operator.postgres.shell import PrimaryShell
@@ -27,22 +28,19 @@ _FEW_BLOCKS = 1024
 _BLOCK_BYTES = 8192
 _LARGE_OBJECTS = ("pg_largeobject", "pg_largeobject_metadata")
 # TRUNCATE and ANALYZE write to some of these without changing a definition, and `open_reader` to the others.
-_CATALOGS = """
+_CATALOGS = f"""
 SELECT oid FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND NOT relisshared
   AND relname NOT IN ('pg_class', 'pg_statistic', 'pg_statistic_ext', 'pg_statistic_ext_data')
+UNION ALL SELECT oid FROM pg_class WHERE oid IN ({OWN_TABLES}) AND relname NOT IN {CHUNK_CATALOGS}
 """
 _DEFINITIONS = {
     "pg_class": """
         SELECT oid, relname, relnamespace, relowner, relacl, relrowsecurity, relforcerowsecurity, relreplident, reloptions,
           reltablespace, relam
-        FROM pg_class WHERE relpersistence <> 't' AND relnamespace <> 'pg_toast'::regnamespace
+        FROM pg_class WHERE oid NOT IN ({incidental}) AND relnamespace <> 'pg_toast'::regnamespace
     """,
     "pg_statistic_ext": "TABLE pg_statistic_ext",
 }
-_JOBS = """
-SELECT objid FROM pg_depend JOIN pg_extension e ON e.oid = refobjid AND refclassid = e.tableoid
-WHERE extname = 'pg_cron' AND classid = 'pg_class'::regclass AND objid = to_regclass('cron.job')
-"""
 # The functions are those of the extensions pg_visibility and pg_prewarm, which need not be installed in the database.
 _VISIBILITY = """
 CREATE FUNCTION pg_catalog.lakebase_visibility(regclass, OUT block bigint, OUT is_visible bool, OUT is_frozen bool)
@@ -123,6 +121,9 @@ class Changes:
     """The tables with changed rows, as they were then."""
     replaced: frozenset[int]
     """Those of them that got a new file."""
+    created: tuple[Table, ...]
+    dropped: tuple[Table, ...]
+    """Both only if they can have rows. New chunks are among `tables`, too."""
     obstacles: tuple[tuple[Table | None, str], ...]
     """What it did that cannot be taken back."""
     unseen: tuple[Table, ...]
@@ -134,12 +135,14 @@ class Changes:
         """Whether the transaction has left no trace in the database."""
         return not (self.tables or self.obstacles or self.catalogs)
 
-    def rows(self, table: Table, columns: str) -> str:
-        """Returns the query for the rows `t` of a table that only the branch which runs it has.
+    def rows(self, session: Session, table: Table, columns: str) -> str:
+        """Returns the query for the rows `t` of a table that only the branch of this session has.
 
         A last column has the place of each row's newest version, if that is known.
         """
-        if table.oid in self.replaced:
+        if table in self.created and session is self.before:
+            return "SELECT NULL, NULL, NULL, NULL, NULL WHERE false"
+        if table.oid in self.replaced or table in self.created:
             return f"SELECT {columns}, NULL::tid FROM ONLY {table.name} t"
         return f"""
             SELECT found.*, newest FROM (SELECT place, newest FROM pg_temp.changed WHERE relation = {table.oid} ORDER BY place) c,
@@ -148,7 +151,9 @@ class Changes:
 
     def has_lost_and_gained(self, table: Table) -> tuple[bool, bool]:
         """Returns whether the transaction removed rows from a table, and whether it added rows. Updates count as neither."""
-        if table.oid in self.replaced:
+        if table in self.dropped:
+            return self.before.holds(f"EXISTS (TABLE ONLY {table.name})"), False
+        if table.oid in self.replaced or table in self.created:
             return False, self.after.holds(f"EXISTS (TABLE ONLY {table.name})")
         counts = f"SELECT count(*), count(*) FILTER (WHERE newest <> place) FROM pg_temp.changed WHERE relation = {table.oid}"
         (olds, updated), (news, _) = (map(int, it.run(counts)[0].split("|")) for it in (self.before, self.after))
@@ -169,17 +174,16 @@ def find_changes(
     stacks = [stack.enter_context(ExitStack()) for _ in shells]
     with ThreadPoolExecutor() as threads:
         (before, old, defined), (after, new, redefined) = threads.map(open_reader, stacks, shells, [database] * 2)
-    obstacles = [(table, "the transaction dropped the table") for oid, table in old.items() if oid not in new]
-    obstacles += [(table, "the transaction created the table") for oid, table in new.items() if oid not in old]
+    dropped = [table for oid, table in old.items() if oid not in new]
+    created = [table for oid, table in new.items() if oid not in old]
+    obstacles = [
+        (table, f"the transaction dropped {'chunks of ' * bool(table.hypertable and table.root in new)}the table")
+        for table in dropped
+    ]
+    obstacles += [(table, "the transaction created the table") for table in created if not table.hypertable]
     kept: list[Table] = []
     for table in (table for oid, table in new.items() if oid in old):
-        was = old[table.oid]
-        if (was.name, was.columns, was.root, was.is_unlogged) != (
-            table.name,
-            table.columns,
-            table.root,
-            table.is_unlogged,
-        ):
+        if _shape(old[table.oid]) != _shape(table):
             obstacles.append((table, "the transaction altered the table"))
         elif table.kind != "p":
             kept.append(table)
@@ -194,24 +198,27 @@ def find_changes(
     _find_places(before, after, xid, fill_blocks, show)
     oids, overwritten = _keep_own_rows(before, after, xid, parts)
     oids |= replaced
-    catalogs = lasting_catalogs(before, oids - new.keys()) | lasting_catalogs(after, oids - new.keys())
-    names = after.texts(f"SELECT relname FROM pg_class WHERE oid = ANY ({oid_array(sorted(catalogs))})")
+    catalogs = lasting_catalogs(before, oids - new.keys(), _chunks(old))
+    catalogs |= lasting_catalogs(after, oids - new.keys(), _chunks(new))
+    names = after.texts(f"""
+        SELECT CASE relnamespace WHEN 'pg_catalog'::regnamespace THEN relname::text ELSE oid::regclass::text END
+        FROM pg_class WHERE oid = ANY ({oid_array(sorted(catalogs))})
+    """)
     names = sorted([*names, *(name for name in _DEFINITIONS if defined[name] != redefined[name])])
-    # What a branch writes by itself hides what the transaction did to the same rows. Each branch makes all jobs of pg_cron
-    # inactive. So a change of that column shows in the places, and any other in the contents.
-    jobs = set(map(int, after.texts(_JOBS)))
     for table in stored:
-        if table.oid in jobs:
+        # What a branch writes by itself hides what the transaction did to the same rows.
+        if table.has_cached_jobs and table.extension == "pg_cron":
             if table.oid in oids or len({_digest(it, f"TABLE ONLY {table.name}") for it in (before, after)}) > 1:
                 obstacles.append((table, "the transaction changed pg_cron jobs, which cannot be reverted"))
         elif table.oid in overwritten:
-            obstacles.append(
-                (
-                    table,
-                    "the table was written to in the temporary branch, so it is unknown whether the transaction changed it",
-                )
+            why = (
+                "the table was written to in the temporary branch, so it is unknown whether the transaction changed it"
             )
-    changed = sorted((table for table in stored if table.oid in oids), key=lambda table: table.name)
+            obstacles.append((table, why))
+        elif table.oid in oids and table.has_cached_jobs:
+            obstacles.append((table, f"the transaction changed {table.extension} jobs, which cannot be reverted"))
+    changed = [*(table for table in stored if table.oid in oids), *(table for table in created if table.hypertable)]
+    changed.sort(key=lambda table: (table.known_as, table.name))
     obstacles += [(table, "the transaction refreshed the materialized view") for table in changed if table.kind == "m"]
     large = (
         [(None, "the transaction changed large objects, which cannot be reverted or skipped with --except")]
@@ -220,8 +227,25 @@ def find_changes(
     )
     tables = tuple(table for table in changed if table.kind == "r")
     return Changes(
-        before, after, database_oid, tables, replaced, (*obstacles, *large), tuple(unseen), tuple(map(readable, names))
+        before,
+        after,
+        database_oid,
+        tables,
+        replaced,
+        tuple(table for table in created if table.kind == "r"),
+        tuple(table for table in dropped if table.kind == "r"),
+        (*obstacles, *large),
+        tuple(unseen),
+        tuple(map(readable, names)),
     )
+
+
+def _shape(table: Table) -> tuple[object, ...]:
+    return table.name, table.columns, table.root, table.is_unlogged, table.is_hypertable
+
+
+def _chunks(tables: Mapping[int, Table]) -> list[int]:
+    return [oid for oid, table in tables.items() if table.hypertable]
 
 
 def _keep_own_rows(
@@ -253,7 +277,10 @@ def open_reader(
     with connect(shell, database, PAST) as superuser:
         reserve_branch(superuser)
         tables = read_tables(superuser)
-        digests = {name: _digest(superuser, query) for name, query in _DEFINITIONS.items()}
+        incidental = incidental_relations(_chunks(tables))
+        digests = {
+            name: _digest(superuser, query.format(incidental=incidental)) for name, query in _DEFINITIONS.items()
+        }
         superuser.run(f"""
             UPDATE pg_class SET relhasindex = false WHERE relhasindex AND oid = ANY ({oid_array(list(tables))});
             DELETE FROM pg_statistic_ext; DELETE FROM pg_partitioned_table WHERE partexprs IS NOT NULL; {_VISIBILITY}

@@ -203,19 +203,19 @@ def _find_scope(then: Moment, now: Moment, customer: Customer, choices: Choices)
     with readers_session(then.shell, then.superuser) as reader:
         prober = Prober(then.superuser, reader, choices.trusts_owners)
         scope = find_scope(prober, customer.conditions, then.schema, now.schema, excepted)
-    earlier, parts = then.schema.tables, [part for root in scope.roots for part in now.schema.parts[root]]
-    problems = [
-        f"{part.name}: {why} after that moment"
+    earlier, parts = then.schema.tables, [part for root in scope.roots for part in now.schema.families[root]]
+    problems = dict.fromkeys(
+        f"{part.known_as}: {why} after that moment"
         for part in parts
         if part.oid in earlier and (why := why_not_comparable(earlier[part.oid], part, choices))
-    ]
+    )
     hidden = () if choices.trusts_owners else read_hidden(now.superuser, [part.oid for part in parts])
     refuse([*problems, *hidden], "the customer's rows")
     return scope
 
 
 def _open_rows(stack: ExitStack, person: Person, at: Moment, scope: Scope, choices: Choices) -> CustomerRows:
-    oids, trusts = [part.oid for root in scope.roots for part in at.schema.parts[root]], choices.trusts_owners
+    oids, trusts = [part.oid for root in scope.roots for part in at.schema.families[root]], choices.trusts_owners
     owners = read_owners(at.superuser, oids, trusts_owners=trusts)
     session = stack.enter_context(
         owners_session(at.shell, person, at.superuser, owners, trusts_owners=trusts, sees_all_rows=trusts)
@@ -251,7 +251,9 @@ def _choose_rows(
         rows.add_by_key("shared", other, keys)
     for rows in (olds, news):
         rows.follow("shared")
-    return sorted((replace(steps, needs_same_parents=True) for steps in plan), key=lambda steps: steps.table.name)
+    return sorted(
+        (replace(steps, needs_same_parents=True) for steps in plan), key=lambda it: (it.table.known_as, it.table.name)
+    )
 
 
 def _load(present: Present, plan: Sequence[Steps], olds: CustomerRows, news: CustomerRows) -> list[Steps]:
@@ -285,7 +287,8 @@ def _mark_shared(live: Session, plan: Sequence[Steps], olds: CustomerRows, news:
 def _mark_removed_partitions(live: Session, plan: Sequence[Steps], olds: CustomerRows, now: Schema) -> None:
     """The rows of a partition that is gone cannot come back. If they were moved to another one, deleting them would lose them."""
     for gone in (olds.schema.tables[oid] for oid in olds.relations() if not _is_still_part(oid, olds.schema, now)):
-        why = literal(f"it may have moved here from {readable(gone.name)}, which is no longer a partition")
+        part = "a partition" if olds.schema.tables[gone.root].kind == "p" else "a part of the table"
+        why = literal(f"it may have moved here from {readable(gone.name)}, which is no longer {part}")
         for steps in (steps for steps in plan if steps.table.root == gone.root):
             live.run(f"UPDATE {steps.name} SET conflict = {why} WHERE conflict IS NULL AND was IS NULL")
 
@@ -307,5 +310,8 @@ def _chosen_tables(scope: Scope, now: Schema) -> Iterator[TableReason]:
         reasons[now.tables[link.child].name].append(
             f"by the foreign key to {readable(now.tables[link.parent].name)}{slow}"
         )
+    for root in scope.roots:
+        for heir in now.heads_below([root]).difference(scope.roots):
+            reasons[now.tables[heir].name].append(f"as a child of {readable(now.tables[root].name)}")
     for name, each in sorted(reasons.items(), key=lambda it: ("foreign" in it[1][0], it[0])):
         yield TableReason(readable(name), "; ".join(dict.fromkeys(each)))

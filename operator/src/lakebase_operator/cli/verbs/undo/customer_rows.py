@@ -12,7 +12,7 @@ from lakebase_operator.cli.verbs.undo.customer_scope import Link, Schema, Scope
 from lakebase_operator.cli.verbs.undo.logins import Confined, as_owner
 from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
 from lakebase_operator.cli.verbs.undo.steps import Rows, Steps, equal, linear_joins
-from lakebase_operator.cli.verbs.undo.tables import Unique
+from lakebase_operator.cli.verbs.undo.tables import Unique, oid_array
 from lakebase_operator.postgres.psql import SETTINGS, literal
 from lakebase_operator.user_messages import CommandFailed
 
@@ -57,7 +57,7 @@ class CustomerRows:
         # Unlike an index scan, a bitmap scan asks the page servers for many blocks at once.
         session.run(f"""
             BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
-            LOCK {", ".join(map(self.schema.source, self.scope.roots))} IN ACCESS SHARE MODE;
+            LOCK {", ".join(self.schema.tables[root].name for root in self.scope.roots)} IN ACCESS SHARE MODE;
             SET LOCAL enable_indexscan = off
         """)
         searches = (
@@ -87,7 +87,7 @@ class CustomerRows:
         """Adds the rows that refer to those of round 0, directly or through others."""
         for number in range(_ROUNDS_MAX):
             parents = self.relations(places, f"round = {number}")
-            pairs = [(it, oid) for it in self.scope.links for oid in parents if self._root(oid) == it.parent]
+            pairs = [(it, oid) for it in self.scope.links for oid in parents if self.schema.head(oid) == it.parent]
             if not pairs:
                 return
             with linear_joins(self.session):
@@ -166,26 +166,26 @@ class CustomerRows:
 
         A row for which the conditions are null is no customer's, as after ON DELETE SET NULL.
         """
-        root = self._root(oid)
-        if fails := self._fails(root, "s.relation", "s.place"):
+        root, heads = self.schema.head(oid), self.schema.heads_above(oid)
+        if fails := self._fails(oid, "s.relation", "s.place"):
             rows = f"FROM pg_temp.chosen s WHERE s.round = {_BY_KEY} AND s.relation = {oid}"
             yield root, f"SELECT s.relation, s.place, 0, '{_MOVED}' {rows} AND {fails}"
             return
         # Also a key that is not followed, because the other moment lacks it, can show another customer's part.
-        for link, key in ((link, key) for link, key in self.schema.keys.items() if link.child == root):
+        for link, key in ((link, key) for link, key in self.schema.keys.items() if link.child in heads):
             parent, columns = readable(self.schema.tables[link.parent].name), _of("t", link.child_columns)
             rows = f"{self._at('chosen', oid, columns)} WHERE"
             if link.parent in self.scope.unread:
                 why = f"it refers to a row in {parent}, which --except skips, and that may be another customer's"
                 yield root, f"SELECT s.relation, s.place, 0, {literal(why)} {rows} num_nulls({columns}) = 0"
-            elif link.parent in self.scope.roots:
+            elif not self.schema.heads_above(link.parent).isdisjoint(self.scope.roots):
                 why = f"it refers or referred to another customer's row in {parent}"
                 same = equal("p", link.parent_columns, key.operators, "t", link.child_columns)
                 is_chosen = "SELECT FROM pg_temp.chosen c WHERE c.relation = p.tableoid AND c.place = p.ctid OFFSET 0"
                 fails = self._fails(link.parent, "p.tableoid", "p.ctid") or "true"
                 query = f"""
                     SELECT s.relation, s.place, 0, {literal(why)} {rows} EXISTS (
-                      SELECT FROM {self.schema.source(link.parent)} p
+                      SELECT FROM {self.schema.tables[link.parent].name} p
                       WHERE {same} AND CASE WHEN NOT EXISTS ({is_chosen}) THEN {fails} END OFFSET 0)
                 """
                 yield link.parent, query
@@ -194,17 +194,17 @@ class CustomerRows:
         """Returns the statement that gives the functions in a table's conditions the settings of its owner."""
         return self.session.settings.get(self.schema.tables[root].owner, "")
 
-    def _fails(self, root: int, relation: str, place: str) -> str:
+    def _fails(self, oid: int, relation: str, place: str) -> str:
         """Returns the condition that a row fails all conditions of its table; nothing for a table that follows."""
         return " AND ".join(
             f"EXISTS (SELECT FROM pg_temp.failing_{number} f WHERE f.relation = {relation} AND f.place = {place} OFFSET 0)"
             for number, match in enumerate(self.scope.matches)
-            if match.root == root
+            if match.root in self.schema.heads_above(oid)
         )
 
     def _children(self, places: Places, link: Link, parent: int, number: int) -> str:
         """Without an index, the table is read once and not for each parent."""
-        key, child = self.schema.keys[link], self.schema.source(link.child)
+        key, child = self.schema.keys[link], self.schema.tables[link.child].name
         parents = f"SELECT t.* {self._at(places, parent, _of('t', link.parent_columns), f'round = {number}')}"
         same = equal("p", link.parent_columns, key.operators, "c", link.child_columns)
         why = literal(
@@ -219,7 +219,12 @@ class CustomerRows:
         elif key.is_indexed:
             rows = f"p, LATERAL (SELECT c.tableoid, c.ctid FROM {child} c WHERE {same} OFFSET 0) c"
         reason = why if places == "shared" else "NULL"
-        return f"WITH p AS MATERIALIZED ({parents}) SELECT c.tableoid, c.ctid, {number + 1}, {reason} FROM {rows}"
+        # A child with columns of its own may match although its parent follows.
+        matching = [it.oid for it in self.schema.families[link.child] if self._fails(it.oid, "", "")]
+        return f"""
+            WITH p AS MATERIALIZED ({parents}) SELECT *, {number + 1}, {reason}
+            FROM (SELECT c.tableoid, c.ctid FROM {rows}) AS c (relation, place) WHERE relation <> ALL ({oid_array(matching)})
+        """
 
     def _at(self, places: Places, oid: int, columns: str, condition: str = "true") -> str:
         """Returns a FROM clause with the places `s` in one table, and `t` with some columns of their rows."""
@@ -227,9 +232,6 @@ class CustomerRows:
             FROM (SELECT * FROM pg_temp.{places} WHERE relation = {oid} AND {condition} ORDER BY place) s,
               LATERAL (SELECT {columns} FROM ONLY {self.schema.tables[oid].name} t WHERE t.ctid = s.place OFFSET 0) t
         """
-
-    def _root(self, oid: int) -> int:
-        return self.schema.tables[oid].root
 
 
 def _insert(places: Places, query: str) -> str:

@@ -1,13 +1,16 @@
 """Decides which tables have rows of one customer, and why each other table is left out. Reads no row.
 
-A partitioned table counts as one, by the OID of its root. A table *matches* if it has the columns of a condition, or if a
-foreign key with those columns refers to it, as `tenant_id` does to `tenants`. Any other table *follows* if it has a foreign key
-to one that matches or follows. No key is followed to its parent: many customers may refer to the same film or address.
+A table counts as one with its *parts*, by the OID of their *head*: with its partitions, and with the children that have just
+its columns. A child with columns of its own is another head, whose rows are also chosen with those of its parents.
+
+A table *matches* if it has the columns of a condition, or if a foreign key with those columns refers to it, as `tenant_id` does
+to `tenants`. Any other table *follows* if it has a foreign key to one that matches or follows. No key is followed to its parent:
+many customers may refer to the same film or address.
 """
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -37,7 +40,7 @@ _EXCEPTED = "named in --except"
 
 @dataclass(frozen=True, order=True)
 class Link:
-    """A foreign key. If only some partitions have it, it counts for their siblings too."""
+    """A foreign key. If only some parts have it, it counts for their siblings too."""
 
     child: int
     parent: int
@@ -54,15 +57,35 @@ class Schema:
 
     @cached_property
     def parts(self) -> Mapping[int, Sequence[Table]]:
-        """By each root, itself and all its partitions."""
-        parts = defaultdict[int, list[Table]](list)
-        for table in self.tables.values():
-            parts[table.root].append(table)
-        return dict(parts)
+        """By each head, itself and all its other parts."""
+        return self._grouped(lambda oid: [self.head(oid)])
 
-    def source(self, root: int) -> str:
-        """Returns a table as in a FROM clause: with its partitions, but without the children that inherit from it."""
-        return f"{'ONLY ' * (self.tables[root].kind != 'p')}{self.tables[root].name}"
+    @cached_property
+    def families(self) -> Mapping[int, Sequence[Table]]:
+        """By each head, all tables that a query of it reads."""
+        return self._grouped(self.heads_above)
+
+    def head(self, oid: int) -> int:
+        """Returns the table that this one is a part of, which may be itself."""
+        table = self.tables[oid]
+        parents = [self.tables[it] for it in table.parents if it in self.tables]
+        # A child has all columns of its parent.
+        return self.head(parents[0].oid) if [len(it.columns) for it in parents] == [len(table.columns)] else oid
+
+    def heads_above(self, oid: int) -> set[int]:
+        """Returns the heads whose queries read this table, with its own."""
+        return {self.head(oid)}.union(*(self.heads_above(it) for it in self.tables[oid].parents if it in self.tables))
+
+    def heads_below(self, heads: Iterable[int]) -> set[int]:
+        """Returns these heads, and those that inherit from them."""
+        return {self.head(table.oid) for head in heads for table in self.families[head]}
+
+    def _grouped(self, heads: Callable[[int], Iterable[int]]) -> dict[int, list[Table]]:
+        groups = defaultdict[int, list[Table]](list)
+        for table in self.tables.values():
+            for head in heads(table.oid):
+                groups[head].append(table)
+        return dict(groups)
 
 
 @dataclass(frozen=True)
@@ -78,7 +101,7 @@ class Match:
 
     def query(self, schema: Schema, now: Schema, *, negated: bool = False) -> str:
         """Returns the query for `tableoid` and `ctid` of the rows for which the condition is true, or false."""
-        source, name = schema.source(self.root), now.tables[self.root].name
+        source, name = schema.tables[self.root].name, now.tables[self.root].name
         if self.link:
             renamed = map(" AS ".join, zip(self.link.parent_columns, self.link.child_columns, strict=True))
             source = f"(SELECT tableoid, ctid, {', '.join(renamed)} FROM {source})"
@@ -160,13 +183,13 @@ def read_schema(superuser: Session) -> Schema:
     """Returns the users' tables without the records of `revert`, and their foreign keys."""
     tables = {oid: it for oid, it in read_tables(superuser).items() if it.kind != "m" or not _RECOVERED.match(it.name)}
     declared = defaultdict[Link, list[ForeignKey]](list)
-    for key in read_foreign_keys(superuser, list(tables)):
-        if (child := tables.get(key.child_tables[0])) and (parent := tables.get(key.parent_tables[0])):
-            declared[Link(child.root, parent.root, key.child_columns, key.parent_columns)].append(key)
     schema, keys = Schema(tables, {}), dict[Link, ForeignKey]()
+    for key in read_foreign_keys(superuser, list(tables)):
+        if (child := key.child_tables[0]) in tables and (parent := key.parent_tables[0]) in tables:
+            declared[Link(schema.head(child), schema.head(parent), key.child_columns, key.parent_columns)].append(key)
     for link, each in declared.items():
         indexed = {oid for key in each if key.is_indexed for oid in key.child_tables}
-        is_indexed = all(part.oid in indexed for part in schema.parts[link.child] if part.kind == "r")
+        is_indexed = all(part.oid in indexed for part in schema.families[link.child] if part.kind == "r")
         keys[link] = replace(each[0], is_indexed=is_indexed)
     return replace(schema, keys=keys)
 
@@ -180,16 +203,20 @@ def find_scope(
     links = sorted(it for it in then.keys.keys() & now.keys.keys() if not left_out.keys() & {it.child, it.parent})
     prober.check(conditions)
     matches = [match for condition in conditions for match in _matches(prober, condition, usable, links, then, now)]
-    matching = {match.root for match in matches}
+    matching = now.heads_below(match.root for match in matches)
     chosen = set(matching)
-    while further := {link.child for link in links if link.parent in chosen} - chosen:
+    while further := now.heads_below(link.child for link in links if link.parent in chosen) - chosen:
         chosen |= further
     for link in then.keys.keys() ^ now.keys.keys():
         if link.parent in chosen:
             left_out.setdefault(link.child, "its foreign key to a chosen table was added, dropped or changed since")
     named = {now.tables[root].name: left_out.get(root, _UNRELATED) for root in now.parts if root not in chosen}
     for table in then.tables.values():
-        if table.oid not in now.tables and (table.root == table.oid or table.root in chosen):
+        if table.oid in now.tables:
+            continue
+        if table.hypertable and table.root in chosen:
+            named[table.hypertable] = "only its chunks that were dropped since"
+        elif (head := then.head(table.oid)) == table.oid or head in chosen:
             named[table.name] = f"dropped{' and created again' * (table.name in named)} since"
     followed = (link for link in links if link.parent in chosen and link.child not in matching)
     skipped = (root for root, why in left_out.items() if why == _EXCEPTED and root in then.parts)
@@ -199,13 +226,15 @@ def find_scope(
 
 
 def _why_unusable(root: int, then: Schema, now: Schema, excepted: Collection[int]) -> str:
-    parts = [*now.parts[root], *then.parts.get(root, ())]
+    parts = [*now.families[root], *then.families.get(root, ())]
     if any(part.oid in excepted for part in parts):
         return _EXCEPTED
     if _RECOVERED.match(now.tables[root].name):
         return "a copy that `recover` has made"
     if now.tables[root].kind == "m":
         return "materialized view"
+    if now.tables[root].has_cached_jobs:
+        return "the jobs of an extension"
     if root not in then.parts:
         return "detached since" if root in then.tables else "created since"
     return "unlogged or foreign, and so without history" * any(it.is_unlogged or it.kind == "f" for it in parts)

@@ -13,7 +13,7 @@ from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.sessions import PAST, application_database, connect
 from lakebase_operator.cli.verbs.undo.settling import refuse
 from lakebase_operator.cli.verbs.undo.steps import Rows, Steps, plan_steps, why_not_comparable
-from lakebase_operator.cli.verbs.undo.tables import Table, read_obstacles, read_tables
+from lakebase_operator.cli.verbs.undo.tables import Table, descendants, read_obstacles, read_tables
 from lakebase_operator.cli.verbs.undo.timeline import Timeline
 from lakebase_operator.cli.verbs.undo.written import FindBlocks, written_blocks
 from lakebase_operator.platform.history.servers import End
@@ -24,7 +24,7 @@ from lakebase_operator.user_messages import CommandFailed
 
 @dataclass(frozen=True)
 class Sibling:
-    """A changed partition of `--except`, from or to which rows may have moved."""
+    """A changed partition or child of `--except`, from or to which rows may have moved."""
 
     table: Table
     has_lost: bool
@@ -81,16 +81,18 @@ def search_branches(
         problems.append((table, f"{kind} table has no history, so it is unknown whether the transaction changed it"))
     replaced, roots = changes.replaced - left_out, {table.root for table in tables}
     rewritten = frozenset(oid for oid in replaced if timeline.has_rewritten(end, changes.database, oid))
-    siblings = (it for it in changes.tables if it.oid in left_out and it.root in roots)
+    others = dict.fromkeys((*changes.tables, *changes.created, *changes.dropped))
+    siblings = (it for it in others if it.oid in left_out and it.root in roots)
+    named = (
+        why if it is None else f"{it.known_as}: {why}" for it, why in problems if it is None or it.oid not in left_out
+    )
     return Findings(
         database,
         tables,
         replaced - rewritten,
         rewritten,
         tuple(Sibling(it, *changes.has_lost_and_gained(it)) for it in siblings),
-        tuple(
-            why if it is None else f"{it.name}: {why}" for it, why in problems if it is None or it.oid not in left_out
-        ),
+        tuple(dict.fromkeys(named)),
         changes.catalogs,
     ), changes
 
@@ -98,8 +100,8 @@ def search_branches(
 def plan_mistake(superuser: Session, findings: Findings, stage: int, choices: Choices, subject: str) -> list[Steps]:
     """Returns the steps for each table, still without rows. Raises: CommandFailed with all that cannot be taken back."""
     present, tables = read_tables(superuser), findings.tables
-    changed = ((it.name, why_not_comparable(it, present.get(it.oid), choices)) for it in tables)
-    problems = [f"{name}: {why} after the transaction" for name, why in changed if why]
+    changed = ((it.known_as, why_not_comparable(it, present.get(it.oid), choices)) for it in tables)
+    problems = dict.fromkeys(f"{name}: {why} after the transaction" for name, why in changed if why)
     refuse([*findings.problems, *problems, *read_obstacles(superuser, [it.oid for it in tables], choices)], subject)
     return [
         replace(
@@ -114,8 +116,11 @@ def plan_mistake(superuser: Session, findings: Findings, stage: int, choices: Ch
 
 def rows_in_branches(changes: Changes, plan: Sequence[Steps]) -> dict[Steps, tuple[Rows, Rows]]:
     """Returns `Mistake.rows`, which can be read while the branches run."""
-    queries = {steps: changes.rows(steps.then, steps.fields) for steps in plan}
-    return {steps: (Rows(changes.before, query), Rows(changes.after, query)) for steps, query in queries.items()}
+
+    def rows(session: Session, steps: Steps) -> Rows:
+        return Rows(session, changes.rows(session, steps.then, steps.fields))
+
+    return {steps: (rows(changes.before, steps), rows(changes.after, steps)) for steps in plan}
 
 
 def _search_databases(
@@ -157,12 +162,7 @@ def excepted_tables(before: Session, after: Session, names: Sequence[str]) -> se
     for name in names:
         if (oid := find_excepted(before, after, name)) is None:
             raise unknown_excepted(name)
-        family = f"""
-            WITH RECURSIVE family (oid) AS (
-              SELECT {oid}::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = oid
-            ) TABLE family
-        """
-        found.update(map(int, (*before.texts(family), *after.texts(family))))
+        found.update(map(int, (*before.texts(descendants(oid)), *after.texts(descendants(oid)))))
     return found
 
 

@@ -1,11 +1,11 @@
 """What a preview or a revert reports, and its text."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from itertools import groupby
 
 from lakebase_operator.cli.verbs.undo.choices import Choices
-from lakebase_operator.cli.verbs.undo.review import SampleRow, read_samples, sample_text
+from lakebase_operator.cli.verbs.undo.review import SAMPLES_MAX, SampleRow, read_samples, sample_text
 from lakebase_operator.cli.verbs.undo.sessions import as_hex, from_hex, readable
 from lakebase_operator.cli.verbs.undo.steps import Steps, count_steps, same_bytes
 from lakebase_operator.command_lines import Commands
@@ -94,7 +94,7 @@ def read_outcome(live: Session, steps: Steps, transaction: int | None, *, with_s
     clashes = {number for wrong, later in changes for number in wrong & later}
     keepable = keepable_columns(changes) if steps.table.file == steps.then.file else ()
     return TableOutcome(
-        readable(steps.table.name),
+        readable(steps.table.known_as),
         work.rows,
         work.conflicts,
         _read_conflicts(live, steps) if work.conflicts else (),
@@ -128,6 +128,23 @@ def _read_changes(live: Session, steps: Steps) -> list[tuple[set[int], set[int]]
     """)
     pairs = (line.split("|") for line in lines)
     return [(set(map(int, wrong.split())), set(map(int, later.split()))) for wrong, later in pairs]
+
+
+def join_chunks(tables: Iterable[TableOutcome]) -> Iterator[TableOutcome]:
+    """Makes one entry of neighbours with the same name, which are the chunks of a hypertable."""
+    for _, same in groupby(tables, lambda it: (it.transaction, it.table)):
+        chunks = list(same)
+        yield replace(
+            chunks[0],
+            rows=sum(it.rows for it in chunks),
+            conflicts=sum(it.conflicts for it in chunks),
+            conflicting_rows=tuple(row for it in chunks for row in it.conflicting_rows)[:_LISTED_MAX],
+            updates=sum(it.updates for it in chunks),
+            columns=tuple(dict.fromkeys(name for it in chunks for name in it.columns)),
+            conflicting_columns=tuple(dict.fromkeys(name for it in chunks for name in it.conflicting_columns)),
+            sample_rows=tuple(row for it in chunks for row in it.sample_rows)[:SAMPLES_MAX],
+            keepable_columns=tuple(dict.fromkeys(name for it in chunks for name in it.keepable_columns)),
+        )
 
 
 def _read_conflicts(live: Session, steps: Steps) -> tuple[Conflict, ...]:

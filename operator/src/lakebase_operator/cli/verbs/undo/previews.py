@@ -27,7 +27,7 @@ KEPT_MINUTES = 15
 """From the end of the last command that has used the branch."""
 _KEPT_MAX = 3
 """A further preview deletes the branch of the oldest."""
-_VERSION = 1
+_VERSION = 2
 """Of what a branch keeps. A command of another version does not find the branch."""
 
 

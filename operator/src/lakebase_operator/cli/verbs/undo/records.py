@@ -148,7 +148,7 @@ class Records:
 
     def keep_conflicts(self, live: Session, plan: Sequence[Steps]) -> None:
         """Replaces the conflicts that an earlier run has found in these tables."""
-        names = [literal(readable(steps.table.name)) for steps in plan]
+        names = [literal(readable(steps.table.known_as)) for steps in plan]
         self.superuser.run(f"""
             BEGIN; CREATE TEMP TABLE found (relation oid, reason text, was text, became text) ON COMMIT DROP;
             INSERT INTO pg_temp.lakebase_conflicting_rows
@@ -190,7 +190,7 @@ class Records:
 
 def find_old_tables(superuser: Session, plan: Sequence[Steps]) -> dict[int, str]:
     """Returns the names of the tables in which earlier releases have kept notes on these tables, by their OIDs."""
-    names = ", ".join(f"'reverted_{steps.table.root}'" for steps in plan)
+    names = ", ".join(f"'reverted_{oid}'" for steps in plan for oid in (steps.table.root, steps.table.oid))
     found = superuser.run(
         f"SELECT c.oid, nspname || '.' || relname {_IN_SCHEMAS} AND relkind = 'r' AND relname IN ({names})"
     )

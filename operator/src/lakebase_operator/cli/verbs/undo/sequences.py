@@ -7,9 +7,9 @@ from lakebase_operator.cli.verbs.undo.pasting import pasteable
 from lakebase_operator.cli.verbs.undo.steps import Steps
 from lakebase_operator.postgres.psql import Session, literal, shown
 
-# A partition's rows get their numbers by the defaults and identities of the tables above it, too.
+# The rows of a partition or a child get their numbers by the defaults and identities of the tables above it, too.
 _SOURCES = """
-WITH tables (oid) AS (SELECT {oid}::oid UNION SELECT pg_partition_ancestors({oid})::oid),
+WITH RECURSIVE tables (oid) AS (SELECT {oid}::oid UNION SELECT inhparent FROM pg_inherits JOIN tables ON inhrelid = oid),
   uses (sequence, relation, number) AS (
     SELECT objid, refobjid, refobjsubid FROM pg_depend
     WHERE classid = 'pg_class'::regclass AND refclassid = classid AND deptype IN ('a', 'i') AND refobjid IN (TABLE tables)

@@ -14,7 +14,7 @@ from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
 from lakebase_operator.cli.verbs.undo.heirs import create_heirs, note_returned
 from lakebase_operator.cli.verbs.undo.logins import Confined, owners_session, read_owners, refuse_side_effects
-from lakebase_operator.cli.verbs.undo.outcome import Outcome, read_outcome
+from lakebase_operator.cli.verbs.undo.outcome import Outcome, join_chunks, read_outcome
 from lakebase_operator.cli.verbs.undo.records import Records
 from lakebase_operator.cli.verbs.undo.sequences import sequence_statements
 from lakebase_operator.cli.verbs.undo.sessions import PAST, readable
@@ -64,11 +64,11 @@ class Present:
         """Shows what the command does to a table, and adds that to an error of PostgreSQL."""
         self.show(steps, doing, "")
         advice = f"Remove that cause and run the command again, or skip the table with --except. {RECOVER}"
-        return explained((self.live.side, PAST), f"finish {doing} the rows of {readable(steps.table.name)}", advice)
+        return explained((self.live.side, PAST), f"finish {doing} the rows of {readable(steps.table.known_as)}", advice)
 
     def show(self, steps: Steps, doing: str, how_far: str) -> None:
         """Shows how far the work on a table has come."""
-        self.person.progress(f"{doing} the rows of {readable(steps.table.name)}{': ' * bool(how_far)}{how_far}")
+        self.person.progress(f"{doing} the rows of {readable(steps.table.known_as)}{': ' * bool(how_far)}{how_far}")
 
 
 @dataclass(frozen=True)
@@ -126,7 +126,7 @@ def settle[AnyOutcome: Outcome](present: Present, stages: Sequence[Stage], outco
         for stage, each in reversed(list(zip(stages, results, strict=True)))
         for steps in each
     )
-    outcome = replace(outcome, tables=tuple(tables))
+    outcome = replace(outcome, tables=tuple(join_chunks(tables)))
     commits = choices.applies and (choices.skips_conflicts or not outcome.conflicts) and outcome.rows > 0
     if commits:
         outcome = replace(outcome, statements=tuple(sequence_statements(present.superuser, live, list(written))))

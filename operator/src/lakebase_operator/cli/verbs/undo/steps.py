@@ -142,11 +142,13 @@ class Steps:
 def why_not_comparable(then: Table, now: Table | None, choices: Choices) -> str:
     """Returns why a table's earlier rows do not fit it any more; nothing if they do."""
     if now is None:
-        return "the table was dropped"
+        return f"its chunk {then.name} was dropped" if then.hypertable else "the table was dropped"
     common = now.columns if choices.whole_rows else now.columns[: len(then.columns)]
     if common != then.columns:
         return "the table's columns were changed"
-    return "the table was attached or detached as a partition" if now.root != then.root else ""
+    if now.is_hypertable != then.is_hypertable:
+        return "the table was made a hypertable"
+    return "the table was attached or detached as a partition or a child" if now.root != then.root else ""
 
 
 def plan_steps(session: Session, then: Table, now: Table, choices: Choices) -> Steps:

@@ -3,7 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from lakebase_operator.api.extension_needs import needs_of
 from lakebase_operator.cli.verbs.undo.choices import Choices
+from lakebase_operator.cli.verbs.undo.hypertables import MEMBERS, OWN_TABLES, read_hypertables
 from lakebase_operator.postgres.psql import Session
 
 HIDING_TABLES = """
@@ -51,9 +53,26 @@ class Table:
     owner: str
     file: int
     root: int
-    """The partitioned table at the top, or the table itself."""
+    """The table at the top of its partitioning or inheritance, or the table itself. Of several parents, the first leads there."""
+    parents: tuple[int, ...]
     is_unlogged: bool
     columns: tuple[Column, ...]
+    is_hypertable: bool
+    hypertable: str
+    """The name of its parent if it is a chunk; otherwise empty."""
+    extension: str
+    """The one that it belongs to, if any."""
+
+    @property
+    def known_as(self) -> str:
+        """Its name for users, who have not named the chunks of a hypertable."""
+        return self.hypertable or self.name
+
+    @property
+    def has_cached_jobs(self) -> bool:
+        """Whether it has the jobs of a scheduler, which would not notice a write without triggers."""
+        jobs = needs_of(self.extension).jobs
+        return jobs is not None and jobs.is_cached and self.name.endswith(f'."{jobs.table}"')
 
     def image(self, row: str) -> str:
         """Returns the expression for a row as text. Every type has a text form, but not every type has equality."""
@@ -83,7 +102,7 @@ class Unique:
 
 @dataclass(frozen=True)
 class ForeignKey:
-    """A foreign key as it was declared, without its copies on partitions."""
+    """A foreign key as it was declared, without its copies on partitions and chunks."""
 
     name: str
     child: str
@@ -91,7 +110,7 @@ class ForeignKey:
     """Both as in a FROM clause."""
     child_tables: tuple[int, ...]
     parent_tables: tuple[int, ...]
-    """Both with their partitions."""
+    """Both with their partitions or chunks."""
     child_columns: tuple[str, ...]
     parent_columns: tuple[str, ...]
     operators: tuple[Equality, ...]
@@ -102,14 +121,23 @@ class ForeignKey:
 
 def read_tables(session: Session) -> dict[int, Table]:
     """Returns the users' tables by OID, without temporary ones."""
-    query = """
+    hypertables = oid_array(read_hypertables(session))
+    query = f"""
         WITH RECURSIVE casts (type, suffix) AS (
           VALUES ('xml'::regtype::oid, '::text'), ('xml[]'::regtype::oid, '::text[]')
           UNION SELECT oid, suffix FROM pg_type JOIN casts ON typbasetype = type
+        ), roots (child, root) AS (
+          SELECT DISTINCT inhparent, inhparent FROM pg_inherits p
+          WHERE NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = p.inhparent)
+          UNION ALL SELECT inhrelid, root FROM roots JOIN (
+            SELECT DISTINCT ON (inhrelid) * FROM pg_inherits ORDER BY inhrelid, inhseqno) AS firsts ON inhparent = child
         )
         SELECT c.oid::int8, c.oid::regclass::text AS name, relkind AS kind, relowner::regrole::text AS owner,
-          relfilenode::int8 AS file, coalesce(pg_partition_root(c.oid)::oid, c.oid)::int8 AS root,
-          relpersistence = 'u' AS is_unlogged,
+          relfilenode::int8 AS file, coalesce(root, c.oid)::int8 AS root,
+          ARRAY(SELECT inhparent::int8 FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno) AS parents,
+          relpersistence = 'u' AS is_unlogged, c.oid = ANY ({hypertables}) AS is_hypertable,
+          CASE WHEN root <> c.oid AND root = ANY ({hypertables}) THEN root::regclass::text ELSE '' END AS hypertable,
+          coalesce(extname, '') AS extension,
           ARRAY(SELECT jsonb_build_object('name', quote_ident(attname), 'type', format_type(atttypid, atttypmod),
                   'number', attnum, 'is_generated', attgenerated <> '', 'is_identity', attidentity = 'a',
                   'cast', coalesce((SELECT suffix FROM casts WHERE type = atttypid), ''),
@@ -117,8 +145,9 @@ def read_tables(session: Session) -> dict[int, Table]:
                                FROM pg_type WHERE oid = atttypid))
                 FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) AS columns
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+          LEFT JOIN roots ON child = c.oid LEFT JOIN {MEMBERS} ON member = c.oid
         WHERE relkind IN ('r', 'p', 'm', 'f') AND relpersistence <> 't' AND c.oid >= 16384
-          AND nspname <> 'information_schema'
+          AND nspname <> 'information_schema' AND c.oid NOT IN ({OWN_TABLES})
     """
     return {table.oid: table for table in session.rows(Table, query)}
 
@@ -141,12 +170,17 @@ def read_uniques(session: Session, table: Table) -> list[Unique]:
 
 def read_foreign_keys(session: Session, oids: Sequence[int]) -> list[ForeignKey]:
     """Returns the foreign keys from and to these tables."""
+    hypertables = f"ANY ({oid_array(read_hypertables(session))})"
+    chunks = f"SELECT inhrelid FROM pg_inherits WHERE inhparent = {hypertables}"
+
+    def parts(table: str) -> str:
+        return f"SELECT {table} UNION SELECT relid::oid FROM pg_partition_tree({table}) UNION {chunks} AND inhparent = {table}"
 
     def side(name: str, table: str, numbers: str) -> str:
         return f"""
-            (SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || oid::regclass::text FROM pg_class WHERE oid = {table})
-              AS {name},
-            ARRAY(SELECT {table}::int8 UNION SELECT relid::oid::int8 FROM pg_partition_tree({table})) AS {name}_tables,
+            (SELECT CASE WHEN relkind = 'p' OR oid = {hypertables} THEN '' ELSE 'ONLY ' END || oid::regclass::text
+             FROM pg_class WHERE oid = {table}) AS {name},
+            ARRAY({parts(table)})::int8[] AS {name}_tables,
             ARRAY(SELECT quote_ident(attname) FROM unnest({numbers}) WITH ORDINALITY AS k (number, place), pg_attribute
                   WHERE attrelid = {table} AND attnum = number ORDER BY place) AS {name}_columns
         """
@@ -161,10 +195,10 @@ def read_foreign_keys(session: Session, oids: Sequence[int]) -> list[ForeignKey]
               AS operators,
             NOT EXISTS (
               SELECT FROM pg_class leaf
-              WHERE leaf.oid IN (SELECT conrelid UNION SELECT relid FROM pg_partition_tree(conrelid)) AND relkind = 'r'
-                AND NOT EXISTS ({_INDEX_ON_KEY})
+              WHERE leaf.oid IN ({parts("conrelid")}) AND relkind = 'r' AND NOT EXISTS ({_INDEX_ON_KEY})
             ) AS is_indexed
           FROM pg_constraint c WHERE contype = 'f' AND conparentid = 0 AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
+            AND conrelid NOT IN ({chunks}) AND confrelid NOT IN ({chunks})
           ORDER BY oid
         ) AS keys WHERE child_tables || parent_tables && {oid_array(oids)}::int8[]
     """
@@ -202,6 +236,15 @@ def read_hidden(session: Session, oids: Sequence[int]) -> list[str]:
           SELECT each FROM unnest({oid_array(oids)}) AS each
           UNION SELECT pg_partition_ancestors(each) FROM unnest({oid_array(oids)}) AS each)
     """)
+
+
+def descendants(oid: int) -> str:
+    """Returns the query for the OIDs of a table, and of its partitions and children at every level."""
+    return f"""
+        WITH RECURSIVE family (oid) AS (
+          SELECT {oid}::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = oid
+        ) TABLE family
+    """
 
 
 def text_of(row: str, columns: Sequence[str]) -> str:
