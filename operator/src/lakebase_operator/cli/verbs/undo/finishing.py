@@ -7,6 +7,7 @@ and publications. These statements add all that. They are read in the branch whi
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from lakebase_operator.cli.verbs.undo.hypertables import read_creation, read_hypertables
 from lakebase_operator.cli.verbs.undo.logins import acting_role
 from lakebase_operator.cli.verbs.undo.pasting import pasteable
 from lakebase_operator.cli.verbs.undo.sessions import readable
@@ -16,8 +17,10 @@ from lakebase_operator.postgres.psql import Session, literal
 from lakebase_operator.user_messages import names_text
 
 # `family` is the table with its partitions and children. `relations` adds the sequences that they own.
+# `chunks` are those of all hypertables, which give them their constraints.
 _FAMILY = """
 WITH family AS (SELECT * FROM pg_class WHERE oid = ANY ({oids})),
+chunks AS (SELECT inhrelid FROM pg_inherits WHERE inhparent = ANY ({hypertables})),
 relations AS (
   TABLE family UNION ALL SELECT * FROM pg_class c WHERE relkind = 'S' AND EXISTS (
     SELECT FROM pg_depend JOIN family f ON f.oid = refobjid
@@ -53,7 +56,7 @@ parts (step, class, object, role, needs, statements) AS (
     format('COMMENT ON TRIGGER %I ON %s IS ', t.tgname, c.oid::regclass) || quote_literal(obj_description(t.oid, 'pg_trigger'))]
   FROM pg_trigger t JOIN family c ON c.oid = t.tgrelid JOIN modes ON mode = t.tgenabled::text
     LEFT JOIN pg_trigger p ON p.oid = t.tgparentid
-  WHERE NOT t.tgisinternal
+  WHERE NOT t.tgisinternal AND t.tgfoid IS DISTINCT FROM to_regproc('_timescaledb_functions.insert_blocker')
   UNION ALL SELECT 200, r.tableoid, r.oid, NULL, NULL, ARRAY[
     rtrim(pg_get_ruledef(r.oid), ';'),
     CASE WHEN ev_enabled <> 'O' THEN format('ALTER TABLE %s %s RULE %I', c.oid::regclass, words, rulename) END,
@@ -89,7 +92,7 @@ parts (step, class, object, role, needs, statements) AS (
   FROM pg_constraint k JOIN family c ON c.oid IN (conrelid, confrelid) OR confrelid IN (
       SELECT pg_partition_ancestors(c.oid)::oid EXCEPT SELECT oid FROM family)
     JOIN pg_class other ON other.oid IN (conrelid, confrelid) AND other.oid NOT IN (SELECT oid FROM family)
-  WHERE contype = 'f' AND conparentid = 0
+  WHERE contype = 'f' AND conparentid = 0 AND other.oid NOT IN (TABLE chunks)
 )
 SELECT array_remove(statements, NULL) AS statements, coalesce(role = {owner}, true) AS suits_owner,
   CASE WHEN class = 'pg_constraint'::regclass THEN object::int8 END AS foreign_key, step = 701 AS refers_to_parent,
@@ -121,10 +124,10 @@ SELECT DISTINCT coalesce(
 FROM pg_depend d JOIN relations c
   ON (refclassid, refobjid) IN (('pg_class'::regclass, c.oid), ('pg_type'::regclass, c.reltype))
 WHERE deptype = 'n' AND classid <> 'pg_constraint'::regclass
-  AND NOT (classid = 'pg_class'::regclass AND objid IN (SELECT oid FROM family))
+  AND NOT (classid = 'pg_class'::regclass AND objid IN (SELECT oid FROM family UNION TABLE chunks))
   AND NOT EXISTS (
-    SELECT FROM pg_depend own JOIN family f ON (own.refclassid, own.refobjid) = ('pg_class'::regclass, f.oid)
-    WHERE (own.classid, own.objid) = (d.classid, d.objid) AND own.deptype IN ('a', 'i'))
+    SELECT FROM pg_depend own WHERE (own.classid, own.objid) = (d.classid, d.objid) AND own.deptype IN ('a', 'i')
+      AND own.refclassid = 'pg_class'::regclass AND own.refobjid IN (SELECT oid FROM family UNION TABLE chunks))
 ORDER BY 1
 """
 _MISSING = """
@@ -221,13 +224,16 @@ class Finishing:
 
 def read_finishing(past: Session, live: Session, tables: Sequence[Table], schema: str) -> Finishing:
     """Both sessions are the superuser's. tables: the original first. schema: the plain name of the one for the copy."""
-    family, owner = _FAMILY.format(oids=oid_array([it.oid for it in tables])), f"{literal(tables[0].owner)}::regrole"
+    family = _FAMILY.format(oids=oid_array([it.oid for it in tables]), hypertables=oid_array(read_hypertables(past)))
+    owner = f"{literal(tables[0].owner)}::regrole"
     # PostgreSQL then quotes exactly those names that need it.
     past.run("BEGIN; SET LOCAL quote_all_identifiers = off")
     parts = past.rows(_Part, family + _STATEMENTS.format(schema=literal(schema), owner=owner))
     schemas, names = past.rows(_Schema, family + _SCHEMAS), past.texts(family + _NAMES)
     dependents = past.texts(family + _DEPENDENTS)
     copies = past.texts(f"{family} SELECT format('%I.%I', {literal(schema)}, relname) FROM family ORDER BY 1")
+    if tables[0].is_hypertable:
+        parts.insert(0, _Part(tuple(read_creation(past, tables[0].oid, copies[0])), True, None, False, ()))
     (runner,) = past.texts(f"SELECT {acting_role(f'{owner}::oid')}::regrole")
     past.run("COMMIT")
 

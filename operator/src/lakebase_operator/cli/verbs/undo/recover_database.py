@@ -17,6 +17,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.undo.application import application_settings
 from lakebase_operator.cli.verbs.undo.copying import DUMP_OPTIONS, EMPTY_PATH, UNCHANGED, command_line
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
+from lakebase_operator.cli.verbs.undo.hypertables import HAS_TIMESCALE, detach_referrers, unschedule_jobs
 from lakebase_operator.cli.verbs.undo.pasting import pasteable
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, readable
 from lakebase_operator.postgres.psql import Database, Session, failure, identifier, literal, superuser_at
@@ -36,7 +37,8 @@ _DIFFERENCES = {
     "These unlogged tables are empty, and these unlogged sequences start over, because they have no history: {}.": """
         SELECT oid::regclass::text FROM pg_class WHERE relpersistence = 'u' AND relkind IN ('r', 'S') ORDER BY 1""",
     "These materialized views were computed again, so their rows may differ: {}.": """
-        SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY 1""",
+        SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated
+          AND relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname ~ '^recovered_[0-9]') ORDER BY 1""",
     "These subscriptions were not copied: {}.": """
         SELECT quote_ident(subname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
         WHERE datname = current_database() ORDER BY 1""",
@@ -54,6 +56,18 @@ class _Original:
     connection_limit: int
     is_template: bool
     allows_connections: bool
+
+
+@dataclass(frozen=True)
+class _Additions:
+    """The statements that a dump needs around it."""
+
+    preamble: str
+    settings: str
+    """Set the application's. They are the second choice, because under their `search_path` a name in the dump could find another
+    function than it had.
+    """
+    foreign_keys: str
 
 
 def recover_database(
@@ -89,8 +103,11 @@ def recover_database(
                 differences = list(_differences(inside))
                 owner = "(SELECT datdba FROM pg_database WHERE datname = current_database())"
                 settings = application_settings(inside, owner, trusts_owners=True)
+                # Otherwise TimescaleDB would take the dump's chunks for tables that a user alters.
+                restoring = "SET timescaledb.restoring = on;\n" * inside.holds(HAS_TIMESCALE)
+                additions = _Additions(restoring, settings, "".join(detach_referrers(inside)))
             effect.text = f"{UNCHANGED} The copy was not finished: if a database {unfinished} remains, drop it."
-            _load(then, now, live, unfinished, settings)
+            _load(then, now, live, unfinished, additions)
         effect.text = (
             f"{UNCHANGED} If the database {name} exists, it is the complete copy; otherwise drop {unfinished}."
         )
@@ -114,6 +131,9 @@ def _differences(inside: Session) -> Iterator[str]:
     for sentence, query in _DIFFERENCES.items():
         if names := inside.texts(query):
             yield sentence.format(names_text(list(map(readable, names))))
+    # A job could drop the very chunks that the user wants back.
+    if jobs := unschedule_jobs(inside):
+        yield f"These jobs of TimescaleDB are not scheduled, until you turn them on with alter_job: {names_text(jobs)}."
 
 
 def _finishing(live: Session, original: _Original, database: str, name: str) -> Iterator[str]:
@@ -132,25 +152,25 @@ def _finishing(live: Session, original: _Original, database: str, name: str) -> 
     yield from (f"  {pasteable(f'ALTER DATABASE {identifier(name)} {change}')};" for change in changes)
 
 
-def _load(then: PrimaryShell, now: PrimaryShell, live: Session, database: str, settings: str) -> None:
-    """Creates the database from its dump, and drops it after an error. settings: the statements that set the application's.
-
-    Those are the second choice, because under their `search_path` a name in the dump could find another function than it had.
-    """
+def _load(then: PrimaryShell, now: PrimaryShell, live: Session, database: str, additions: _Additions) -> None:
+    """Creates the database from its dump, and drops it after an error."""
 
     def attempt(preamble: str) -> None:
         try:
             _pipe_dump(then, superuser_at(then, database, PAST), now, live.database, preamble)
+            if additions.foreign_keys:
+                with connect(now, database, live.side) as inside:
+                    inside.run(additions.foreign_keys)
         except BaseException:
             live.run(f"DROP DATABASE IF EXISTS {database} WITH (FORCE)")
             raise
 
     try:
-        attempt("")
+        attempt(additions.preamble)
     except CommandFailed as error:
         if " does not exist" not in str(error):
             raise
-        attempt(f"{settings};\n")
+        attempt(f"{additions.preamble}{additions.settings};\n")
 
 
 def _pipe_dump(then: PrimaryShell, source: Database, now: PrimaryShell, destination: Database, preamble: str) -> None:

@@ -1,6 +1,7 @@
 """`recover --table`: copies a table with its partitions and children into a new schema. Read next: `finishing.py`.
 
 The tables get their new names in the throw-away branch, so that `pg_dump` writes the right statements.
+The copy of a hypertable is a plain table, until the printed statements move its rows into chunks.
 """
 
 import re
@@ -20,7 +21,14 @@ from lakebase_operator.cli.verbs.undo.sessions import (
     readable,
     revoke_defaults,
 )
-from lakebase_operator.cli.verbs.undo.tables import Table, linked_tables, oid_array, read_foreign_keys, read_tables
+from lakebase_operator.cli.verbs.undo.tables import (
+    Table,
+    descendants,
+    linked_tables,
+    oid_array,
+    read_foreign_keys,
+    read_tables,
+)
 from lakebase_operator.postgres.psql import Database, Session, failure, literal
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed, names_text
@@ -172,7 +180,7 @@ def _create(source: Session, live: Session, copy: _Copy, owner: str) -> int:
 
 
 def _family(past: Session, typed: str) -> list[Table]:
-    """Returns the table, followed by its partitions and children. Raises: CommandFailed."""
+    """Returns the table, followed by its partitions and children. A hypertable stands for its chunks. Raises: CommandFailed."""
     tables = read_tables(past)
     with explained(
         [PAST], "look up the name in --table", 'Write it as in SQL, such as public.orders or "Order Lines".'
@@ -189,12 +197,9 @@ def _family(past: Session, typed: str) -> list[Table]:
     if len(named) > 1:
         names = ", ".join(readable(table.name) for table in named)
         raise CommandFailed(f"--table: several schemas had a table of that name: specify one of {names}")
-    below = past.texts(f"""
-        WITH RECURSIVE family (oid) AS (
-          SELECT {named[0].oid}::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = oid
-        ) SELECT oid FROM family WHERE oid <> {named[0].oid}
-    """)
-    family = [named[0], *(tables[int(oid)] for oid in below)]
+    top = tables[named[0].root] if named[0].hypertable else named[0]
+    below = [top.oid] if top.is_hypertable else list(map(int, past.texts(descendants(top.oid))))
+    family = [top, *(tables[oid] for oid in below if oid != top.oid)]
     for table in family:
         if table.is_unlogged or table.kind not in ("r", "p"):
             raise CommandFailed(
@@ -265,7 +270,8 @@ def _definitions(shell: PrimaryShell, database: Database, schema: str, section: 
 def _copy_table(past: Session, live: Session, table: Table, owner: str) -> int:
     """Returns the number of rows. They arrive as text, because COPY refuses a table with row security."""
     live.run(f"CREATE TEMP TABLE images (image text); GRANT SELECT ON pg_temp.images TO {owner}")
-    copy_rows(past, f"SELECT {table.image('t')} FROM ONLY {table.name} t", live, "pg_temp.images")
+    only = "ONLY" * (not table.is_hypertable)
+    copy_rows(past, f"SELECT {table.image('t')} FROM {only} {table.name} t", live, "pg_temp.images")
     # In the copy, inherited columns may have another order.
     typed = ", ".join(f"{column.name} {column.type}" for column in table.columns)
     live.run(f"CREATE TYPE pg_temp.image AS ({typed}); GRANT USAGE ON TYPE pg_temp.image TO {owner}")
