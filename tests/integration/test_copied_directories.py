@@ -226,7 +226,7 @@ def test_a_copy_takes_pages_that_are_elsewhere_only_when_told_and_then_for_good(
         copy(original, first)
         refused = first.up("--original-is-gone", check=False).stderr
         assert f"is a copy of {original.directory.root}, whose pages are in {url}, and would take them" in refused
-        assert f"lakebase export --to OUT --object-storage {url} --cluster " in refused
+        assert f"lakebase engine export --to OUT --object-storage {url} --cluster " in refused
         first.command("down", "--delete-data")
         write(original, "original")
 

@@ -102,7 +102,7 @@ def test_takeover_checks_first_can_be_taken_back_and_has_all_commits_up_to_the_r
         assert not inserters.errors
 
         victim.write_bytes(whole[:-1])
-        assert "run `revive` at the source" in west.command("promote", "--yes", check=False).stderr
+        assert "the command `revive` at the source" in west.command("promote", "--yes", check=False).stderr
         east.wait_status("the fence", lambda status: status.holds("Fenced"))
         revived = reader.type(*commands("docs/operations/lost-region.md", "If the promotion fails"))
         assert re.search(r"revived: \S+ goes on with all its commits", revived)

@@ -1,6 +1,7 @@
 """`psql --at` and `history --table`, with which a person finds a mistake, on one lakebase."""
 
 import json
+import subprocess
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any
@@ -9,6 +10,7 @@ import pytest
 from psycopg import Connection
 
 import lakebase as api
+from lakebase_operator.command_lines import Commands
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import value
 from lakebase_testing.undoing import (
@@ -18,6 +20,7 @@ from lakebase_testing.undoing import (
     superuser,
     tidy_lakebase,
 )
+from lakebase_testing.waiting import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -87,17 +90,42 @@ def test_history_of_a_table_lists_each_committed_transaction(lakebase: LocalLake
     whole, newest = listed(), listed("--limit", "2")
     rest = listed("--until", str(newest["remarks"][0]).split()[-1])
 
+    command = Commands("lakebase-operator local", directory=str(lakebase.directory.root))
     keys = ("inserted", "updated", "deleted", "truncated", "undo")
     assert [(str(entry["transaction"]), *map(entry.get, keys)) for entry in whole["entries"]] == [
-        (saved, 1, 2, 1, False, f"revert {saved}"),
-        (early, 0, 1, 0, False, f"revert {early}"),
-        (rewrote, 0, 0, 0, False, f"psql --before {rewrote}"),
-        (truncated, 2, 0, 0, True, f"revert {truncated}"),
-        (prepared, 0, 0, 3, False, f"revert {prepared}"),
-        (detached, 0, 0, 0, False, f"psql --before {detached}"),
+        (saved, 1, 2, 1, False, command("revert", saved)),
+        (early, 0, 1, 0, False, command("revert", early)),
+        (rewrote, 0, 0, 0, False, command("psql", "--before", rewrote)),
+        (truncated, 2, 0, 0, True, command("revert", truncated)),
+        (prepared, 0, 0, 3, False, command("revert", prepared)),
+        (detached, 0, 0, 0, False, command("psql", "--before", detached)),
     ]
     assert whole["entries"][3]["what"] == f"app: truncated public.low; 2 rows inserted in public.{table}"
     assert (whole["remarks"], rest["entries"] + newest["entries"]) == ([], whole["entries"])
+
+
+@pytest.mark.promise("A printed command acts on the lakebase or the branch that it was printed for")
+def test_the_commands_of_a_branchs_history_run_as_printed(lakebase: LocalLakebase, app: Connection) -> None:
+    """Regression: the JSON had `revert 32971` without `--branch`, which took back another transaction in the parent."""
+    commit(app, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1)")
+    branch = lakebase.branch("agent")
+    try:
+        with branch.connect() as there:
+            commit(there, "UPDATE t SET n = 2")
+            commit(app, "UPDATE t SET n = 3")
+            asked = ("history", "--table", "t", "--limit", "1")
+
+            def printed() -> str:
+                entries = json.loads(branch.command(*asked, "--json").stdout)["entries"]
+                return entries[0]["undo"] if entries and entries[0]["updated"] else ""
+
+            line = wait_for("the update in the history", printed)
+            assert branch.command(*asked).stdout.endswith(f"# {line}\n")
+            subprocess.run(["sh", "-c", f"{line} --apply"], cwd="/", check=True)
+
+            assert (value(there, "SELECT n FROM t"), value(app, "SELECT n FROM t")) == (1, 3)
+    finally:
+        lakebase.command("branch", "delete", "agent")
 
 
 def test_history_of_a_table_filters_by_key_and_by_rows(lakebase: LocalLakebase, app: Connection) -> None:

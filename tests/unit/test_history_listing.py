@@ -6,6 +6,7 @@ import pytest
 
 from lakebase_operator.api.quantities import Lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, ShardGrant
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.history.listing import Listing, list_history
 from lakebase_operator.platform.history.servers import Json, Kind, Servers, Topic, written
@@ -34,7 +35,7 @@ def _listing(old: str, requests: list[str]) -> Listing:
         return [_reply(question) for question in questions]
 
     shards = tuple(ShardGrant(shard=n, begin=n << 31, end=(n + 1) << 31, generation=1) for n in range(2))
-    return asyncio.run(list_history(Servers("demo", ClusterStatus(shards=shards), post)))
+    return asyncio.run(list_history(Servers("demo", ClusterStatus(shards=shards), post), Commands()))
 
 
 def test_list_says_what_it_lacks() -> None:
@@ -73,7 +74,7 @@ def test_a_flood_of_row_notes_hides_no_drop_and_no_restore_point(until: Lsn | No
         return [reply(question) for question in questions]
 
     status = ClusterStatus(shards=(ShardGrant(shard=0, begin=0, end=1 << 32, generation=1),))
-    listing = asyncio.run(list_history(Servers("demo", status, post), until=until))
+    listing = asyncio.run(list_history(Servers("demo", status, post), Commands(), until=until))
 
     assert [entry.deeds for entry in listing.entries] == [("restore point a",), ("dropped the database",)]
     assert listing.remarks[-1].endswith(f"--until {hint}")
@@ -87,6 +88,6 @@ def test_time_without_notes_is_named(since: Lsn | None, is_named: bool) -> None:
         return [_reply(it) | {"chain_after": "0/80" if it.get("topic") == Topic.DROPS else "0/900"} for it in questions]
 
     status = ClusterStatus(shards=(ShardGrant(shard=0, begin=0, end=1 << 32, generation=1),))
-    listing = asyncio.run(list_history(Servers("demo", status, post), since))
+    listing = asyncio.run(list_history(Servers("demo", status, post), Commands(), since))
 
     assert listing.remarks[-1].startswith("nothing is listed up to position 0/80,") == is_named

@@ -470,7 +470,7 @@ def test_claim_stuck_in_deletion_is_reported(store: ApiInMemory) -> None:
         async with scene(store) as found:
             return (await found.observed()).members["demo-sk-0"].start_problem
 
-    assert "`kubectl describe pvc demo-sk-0` names both" in asyncio.run(whole())
+    assert "`kubectl describe pvc demo-sk-0 -n shop` names both" in asyncio.run(whole())
 
 
 def test_unbound_claim_is_recreated_after_its_deletion(store: ApiInMemory) -> None:

@@ -208,6 +208,17 @@ def test_a_move_to_the_standby_has_one_notice(reason: str, verb: str) -> None:
     assert not is_outage(moved, summarize(moved)), "a script that moves a lakebase goes on after `status`"
 
 
+def test_a_command_in_a_condition_gets_the_context_and_stays_on_one_line() -> None:
+    """The operator knows no context. The first half of a wrapped command would run without its target."""
+    advice = f"it has been stuck for some time: see `{Commands(PLUGIN, 'demo', namespace='shop')('migrate status')}`"
+    stalled = seen(Condition.of("MigrationStreams", False, "MigrationStalled", advice))
+    access = Access(Commands(PLUGIN, "demo", namespace="shop", context="the east"))
+
+    text = summary_text(summarize(replace(stalled, access=access)), 60).plain
+
+    assert "`kubectl lakebase migrate status demo -n shop --context 'the east'`" in text
+
+
 def test_every_documented_reason_has_words() -> None:
     """A new reason needs an entry in `summary/explanations.py`, unless it is a healthy one."""
     text = (Path(__file__).parents[2] / "docs/reference/conditions.md").read_text()
@@ -288,13 +299,14 @@ def test_a_branch_on_kubernetes_has_its_service_and_survives_what_its_lakebase_d
 
 def test_a_terminal_gets_wrapped_sentences_but_whole_commands_and_no_escape_codes() -> None:
     """Messages quote other programs."""
-    command = "lakebase backup --dir " + "/a path" * 20
+    commands = Commands(directory="/a path" * 20)
+    command = commands("backup")
     situation = seen(Condition.of("BackedUp", False, "BackupFailed", "\x1b[2Jgone\nfor good"))
-    situation = replace(situation, access=replace(situation.access, command=command.format))
+    situation = replace(situation, access=replace(situation.access, command=commands))
 
     lines = summary_text(summarize(situation), 80).plain.splitlines()
 
-    assert [line.strip() for line in lines if len(line) > 80] == [command]
+    assert [line.strip() for line in lines if len(line) > 80] == [command, f"password    `{commands('dsn')}`"]
     assert "  detail       [2Jgone for good" in lines
 
 
@@ -329,7 +341,7 @@ def test_only_nameless_branches_make_routine_events() -> None:
 
 def test_a_failed_promotion_has_one_notice_with_a_line_for_each_way() -> None:
     """Regression: it was called a failed import of a database that is starting, and whose stream keeps up."""
-    message = failed_promotion_text("damaged; for the commits before that, give --at 0/C0", can_revive=True)
+    message = failed_promotion_text(Commands(), "damaged; for the commits before that, give --at 0/C0", can_revive=True)
     standby = StandbyStatus(source="s3://west", seal="sealed")
     failed = seen(Condition.of("Degraded", True, "ImportFailed", message), phase="Bootstrapping", standby=standby)
 
@@ -337,7 +349,7 @@ def test_a_failed_promotion_has_one_notice_with_a_line_for_each_way() -> None:
 
     assert (headline, detail) == ("demo could not be promoted", "  detail      the restore has failed: damaged")
     assert "has failed after it sealed the stream, so neither side accepts writes" in problem
-    assert first.startswith("  to do       To lose no commit, run `revive` at the source")
+    assert first.startswith("  to do       To lose no commit, use the command `revive` at the source")
     assert len(others) == 2
 
 
@@ -355,4 +367,8 @@ def test_a_source_that_has_handed_over_is_not_sent_to_look_for_lost_commits() ->
 
     [notice] = summarize(seen(Condition.of("Streaming", False, "StreamSealed"), phase="Fenced", stream=stream)).notices
 
-    assert ("after a handover" in notice.text, "commits" in notice.advice, notice.command) == (True, False, "")
+    assert ("after a handover" in notice.text, "commits" in notice.advice, notice.command) == (
+        True,
+        False,
+        "lakebase revive",
+    )

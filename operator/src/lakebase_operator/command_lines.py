@@ -13,6 +13,7 @@ PLUGIN = "kubectl lakebase"
 
 _OF_THE_HOST = ("up", "down", "ui", "extension", "branch")
 """These verbs never name a branch as their target. All others keep it: a refusal is better than a change of its parent."""
+_PLACEHOLDER = re.compile(r"`\{([a-z][^{}`]*)\}`")
 _WITH_VALUE = re.compile(r"(--[a-z-]+=)(.*)", re.DOTALL)
 
 
@@ -47,6 +48,17 @@ class Commands:
             directory = "" if self.is_default_directory else self.directory
             words = [verb, branch and f"--branch {quote(branch)}", directory and f"--dir {quote(directory)}"]
         return " ".join(filter(None, [self.program, *words, *map(_quoted, arguments)]))
+
+    def fill(self, template: str) -> str:
+        """Completes the commands of a fixed text, which are written as in: see `{migrate status}`."""
+        return _PLACEHOLDER.sub(lambda found: f"`{self(found[1])}`", template)
+
+    def with_context(self, text: str) -> str:
+        """Adds the context to the commands in a text of the operator, which cannot know it."""
+        if not self.context:
+            return text
+        lacking = rf"`kubectl [^`]*? -n {re.escape(self.namespace)}(?=[ `])(?! --context)"
+        return re.sub(lacking, lambda found: f"{found[0]} --context {quote(self.context)}", text)
 
     @property
     def anywhere(self) -> Self:

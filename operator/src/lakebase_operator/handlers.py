@@ -22,6 +22,7 @@ from lakebase_operator.addresses import join_address
 from lakebase_operator.metrics import MetricsServer
 from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.platform.history.page import history_for_page
+from lakebase_operator.platform.kubernetes.access import commands_of
 from lakebase_operator.platform.kubernetes.api import PAGE_OBJECTS, Api, ApiFailed
 from lakebase_operator.platform.kubernetes.fleet import Fleet
 from lakebase_operator.platform.kubernetes.kubeconfig import Access, find_access
@@ -78,7 +79,7 @@ async def _run() -> None:
             # Lambdas, because `fleet` is replaced.
             documents: Documents = {
                 "state": lambda chosen: _document(fleet, lease, settings, chosen),
-                "history": history_for_page(lambda name: fleet.page_servers(name)),
+                "history": history_for_page(lambda name: fleet.page_servers(name), commands_of),
                 "statements": statements_for_page(lambda name: fleet.primary(name)),
             }
             serve(UI_PORT, documents)

@@ -4,6 +4,7 @@ import shlex
 
 import pytest
 
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform.history.undo_command import undo_command
 
 
@@ -27,4 +28,4 @@ from lakebase_operator.platform.history.undo_command import undo_command
 )
 def test_the_command_fits_the_deeds(database: str, deeds: list[str], words: list[str]) -> None:
     """People paste it into a shell, so names must stay text."""
-    assert shlex.split(undo_command(7, database, deeds)) == words
+    assert shlex.split(undo_command(Commands(), 7, database, deeds)) == ["lakebase", *words]

@@ -68,7 +68,9 @@ def test_the_directory_stays_when_its_objects_cannot_be_removed(tmp_path: Path) 
     """The bucket may be unreachable, or its keys may have changed: the same command can finish the removal later."""
     directory = stopped(tmp_path, "s3://bucket", ends="echo 1000 removed >&2; echo lakebase: denied >&2; exit 1")
 
-    with pytest.raises(NotReady, match="its objects stay in s3://bucket: lakebase: denied; `down --delete-data` tries"):
+    with pytest.raises(
+        NotReady, match=r"its objects stay in s3://bucket: lakebase: denied; `.* down --delete-data --dir .*` tries"
+    ):
         bring_down(directory, delete=True)
 
     assert directory.exists

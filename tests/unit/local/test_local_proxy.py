@@ -14,6 +14,7 @@ import pytest
 from lakebase_operator.api.proxy import WAKING
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import STANDBY_PHASE, Handover, HandoverPhase, StreamStatus
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.local import local_proxy
@@ -113,7 +114,14 @@ class Scene:
         self.a, self.b, self.c = (Echo(name, root) for name in "abc")
         self.writers: list[asyncio.StreamWriter] = []
         self.status = Store(root / "status.json")
-        made = LocalProxy(self.files, "demo", "127.0.0.1", self.ports, refusal=lambda: standby_refusal(self.status))
+        made = LocalProxy(
+            self.files,
+            "demo",
+            "127.0.0.1",
+            self.ports,
+            command=Commands(),
+            refusal=lambda: standby_refusal(self.status),
+        )
         self._local_proxy = asyncio.ensure_future(made.run())
 
     async def end_local_proxy(self) -> None:
@@ -531,7 +539,7 @@ def test_a_port_that_somebody_else_has_is_named(tmp_path: Path) -> None:
         files = TargetFiles(tmp_path, tmp_path / "listener.wake")
 
         with pytest.raises(OSError, match="Address already in use") as caught:
-            asyncio.run(LocalProxy(files, "demo", "127.0.0.1", ports).run())
+            asyncio.run(LocalProxy(files, "demo", "127.0.0.1", ports, command=Commands()).run())
 
     assert caught.value.filename == f"port {taken} (read-only)"
 

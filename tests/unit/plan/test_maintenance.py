@@ -454,7 +454,7 @@ def test_an_unhealthy_lakebase_gets_the_new_image_only_by_the_restart_that_it_ad
     world.until("degraded", lambda: world.status.reason("SafekeeperMissing"), ticks=10)
     world.maintenance.has_turns, world.maintenance.image = True, NEW
     assert not restarted(world.rounds(5))
-    assert "`restart --now`" in state(world).waits_for
+    assert "`lakebase restart --now`" in state(world).waits_for
 
     world.ask(RequestKind.RESTART, NOW)
 

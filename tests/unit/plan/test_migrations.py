@@ -49,7 +49,7 @@ def test_a_new_operator_refuses_what_would_break_a_migration(step: str, kind: Re
 
     problem = answer(world, kind, {RequestKind.UPGRADE: "18", RequestKind.UNDO: ""}.get(kind, format_time(world.now)))
 
-    assert "`migrate finish` or `migrate abort`" in problem
+    assert "`lakebase migrate finish` or `lakebase migrate abort`" in problem
     assert world.status.restore is None
 
 

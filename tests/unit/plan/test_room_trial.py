@@ -155,7 +155,7 @@ def test_former_pod_stays_until_there_is_another_reason_to_restart(state: dict[s
     assert (restarted(kept), restarted(asked)) == ([], ["demo-ps-0"])
     if not state:
         assert conditions(kept)["Degraded"].message.startswith("demo-ps-0 has its former pod, since no node took")
-        assert any("make room and run `restart`" in line for line in kept.waiting)
+        assert any("make room and run `lakebase restart`" in line for line in kept.waiting)
 
 
 def test_former_pods_get_their_certificates_and_hold_up_no_other_restart() -> None:

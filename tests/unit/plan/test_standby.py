@@ -419,7 +419,9 @@ def test_promotion_that_fails_after_its_seal_names_the_way_without_a_loss_first(
 
     cause, first, second, last = status.promotion_failure.splitlines()
     assert cause == "the restore has failed: damaged"
-    assert ("`revive`" in first, "`promote` again" in second, "with at: 0/C0, which loses" in last) == (True,) * 3
+    assert ("`revive`" in first, "`lakebase promote` again" in second, "with at: 0/C0, which loses" in last) == (
+        True,
+    ) * 3
     assert "--at" not in status.model_dump_json()
     assert status.is_being_promoted
 

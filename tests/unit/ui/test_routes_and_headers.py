@@ -109,7 +109,8 @@ def test_the_state_has_details_of_one_lakebase_and_names_of_the_others() -> None
     first, chosen, gone = (json.loads(document(looks, name, now_ms, situation)) for name in ("", "shop/b", "shop/gone"))
 
     assert [known["phase"] for known in first["lakebases"]] == ["Ready", "FailingOver", "Ready"]
-    assert (first["shown"], gone["shown"], chosen["shown"]) == ("shop/a", "shop/a", "shop/b")
+    assert (first["shown"], gone["shown"], chosen["shown"]) == ("shop/a", "", "shop/b")
+    assert (gone["lakebase"], gone["summary"]) == (None, None), "it would hand out the address of another database"
     assert chosen["lakebase"]["change"]["target"] == "demo-1"
     assert (first["summary"]["health"], chosen["summary"]["health"]) == ("is healthy", "is failing over")
     assert [known["reason"] for known in chosen["lakebase"]["events"]] == ["ComputeLost"]

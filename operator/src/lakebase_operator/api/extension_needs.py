@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from lakebase_operator.api.debian_extensions import package_of, package_of_library
+from lakebase_operator.command_lines import Commands
 
 
 @dataclass(frozen=True)
@@ -174,7 +175,9 @@ NEEDS: Mapping[str, Needs] = {
         is_module=True, refused="no endpoint leads to its port; the endpoints already follow the primary"
     ),
     "documentdb_distributed": Needs(refused="it needs Citus, and a lakebase has one writer; use documentdb"),
-    "pg_crash": Needs(is_module=True, refused="each crash that it causes is a failover; use `lakebase drill`"),
+    "pg_crash": Needs(
+        is_module=True, refused="each crash that it causes is a failover; rehearse with the command `drill`"
+    ),
     "pg_failover_slots": Needs(
         is_module=True,
         refused="it needs a primary that streams to its replicas; logical slots survive failovers without it",
@@ -200,5 +203,6 @@ def how_to_install(extension: str, major: int, *, option: str = "") -> str:
     """Returns what a person can do about a missing extension; empty if Debian has none of that name."""
     if not (package_of(extension, major) or package_of_library(extension, major)):
         return ""
-    command = " ".join(filter(None, ("lakebase extension add", extension, option)))
+    # It needs no target: what it fetches is for all lakebases of the user.
+    command = Commands()("extension add", extension, *option.split())
     return f"run `{command}`, or on Kubernetes name it in spec.postgres.extensionImages"

@@ -35,6 +35,7 @@ from lakebase_operator.api.roles import EntryRecord, ExtensionRecord
 from lakebase_operator.api.slot_status import SlotStatus
 from lakebase_operator.api.stream import STANDBY_PHASE, Handover, StandbyStatus, StreamStatus, sealed_text
 from lakebase_operator.api.survival import Apart, MoveAttempts, Survives
+from lakebase_operator.command_lines import Commands
 
 UNSEEN = {"observedGeneration": -1}
 """The API server's default for a missing status. Flux and Helm would take a resource without a status for ready."""
@@ -703,10 +704,9 @@ class ClusterStatus(Grants):
         """Whether the standby has taken over after a handover."""
         return self.stream is not None and self.stream.has_handed_over
 
-    @property
-    def sealed_text(self) -> str:
+    def sealed_text(self, command: Commands) -> str:
         """Says why this lakebase is fenced after a seal."""
-        return sealed_text(self.sealed_by, has_handed_over=self.has_handed_over)
+        return sealed_text(command, self.sealed_by, has_handed_over=self.has_handed_over)
 
     @property
     def handover(self) -> Handover | None:

@@ -7,6 +7,7 @@ from enum import StrEnum
 from pydantic import Field
 
 from lakebase_operator.api.model import OperatorModel
+from lakebase_operator.command_lines import Commands
 
 STREAMING = "Streaming"
 """The type of the stream's condition, on both sides."""
@@ -25,7 +26,8 @@ PROMOTION_FAILED = (
     "the promotion has failed after it sealed the stream, so neither side accepts writes: "
     "this one has no database, and the source stops when it sees the seal"
 )
-HANDED_OVER = "writes have ended for a handover: promote the standby, or run `handover --cancel`"
+HANDED_OVER = "writes have ended for a handover: promote the standby, or run `{handover --cancel}`"
+"""For `Commands.fill`."""
 
 
 class HandoverPhase(StrEnum):
@@ -121,13 +123,13 @@ class ShipperReport:
         return self.state if self.state != "shipping" or self.lag_ms is None else f"{self.lag_ms / 1000:.1f} s behind"
 
 
-def sealed_text(by: str, *, has_handed_over: bool = False) -> str:
+def sealed_text(command: Commands, by: str, *, has_handed_over: bool = False) -> str:
     """Says why a lakebase is fenced after a seal, and where its last commits are."""
     lost = "; commits that did not reach the standby can be read in a branch, or with `export`"
     return (
         f"the standby {by} has taken over, so this lakebase accepts no writes and makes no backups any more"
         f"{'' if has_handed_over else lost}. "
-        "If that standby never started, and no lakebase was restored in its place, run `revive` here"
+        f"If that standby never started, and no lakebase was restored in its place, run `{command('revive')}`"
     )
 
 
@@ -136,15 +138,17 @@ def restore_problem(message: str) -> str:
     return message.replace("give --at ", "give a new lakebase bootstrap.restore with at: ")
 
 
-def failed_promotion_text(message: str, *, can_revive: bool) -> str:
+def failed_promotion_text(command: Commands, message: str, *, can_revive: bool) -> str:
     """Returns a line with the cause, and then a line for each way on, the one that loses least first."""
     advice = re.search(r"; for the commits before that, give --at ([^;\s]+)", message)
     cause = " ".join((message.replace(advice[0], "") if advice else message).split())
     ways = ["Fix the cause, and create a new lakebase with bootstrap.restore from the same URL."]
     if can_revive:
         ways = [
-            "To lose no commit, run `revive` at the source, which then accepts writes again. Then create this standby anew.",
-            "Or fix the cause, delete this lakebase with its data, apply its manifest, and run `promote` again.",
+            "To lose no commit, use the command `revive` at the source, which then accepts writes again. "
+            "Then create this standby anew.",
+            f"Or fix the cause, delete this lakebase with its data, apply its manifest, "
+            f"and run `{command('promote')}` again.",
         ]
     if advice:
         ways.append(
@@ -187,12 +191,11 @@ class StreamReach(OperatorModel):
     is_provisional: bool = Field(default=False, exclude_if=lambda value: not value)
     """The lakebase `sealedBy` has not started, so the source or another standby can still take its place."""
 
-    @property
-    def missing_text(self) -> str:
+    def missing_text(self, command: Commands) -> str:
         """Says what a missing object means, and what to do."""
         return (
-            f"object {self.missing} of the stream is missing, so later commits cannot be restored: run `backup` at the source. "
-            "If the source is lost, `promote --before-missing` takes over without those commits"
+            f"object {self.missing} of the stream is missing, so later commits cannot be restored: make a backup at the source. "
+            f"If the source is lost, `{command('promote --before-missing')}` takes over without those commits"
         )
 
 

@@ -373,7 +373,7 @@ def _degraded(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
 def _import_failure(draft: Draft, message: str) -> str:
     """The engine's message with advice."""
     if (standby := draft.stored.standby) is not None:
-        return failed_promotion_text(message, can_revive=bool(standby.sealed and standby.sealed.of))
+        return failed_promotion_text(draft.command, message, can_revive=bool(standby.sealed and standby.sealed.of))
     advice = "fix the cause, delete this lakebase and apply its manifest again"
     return f"{restore_problem(message)}; there is no database yet: {advice}"
 
@@ -640,7 +640,7 @@ def _fenced(draft: Draft, log: Log) -> Condition:
     # The state that this plan puts in the place of a fenced one still has its writer.
     if draft.stored.is_fenced and draft.status.is_fenced and log.is_fenced(draft.stored.term, NOBODY):
         until = "any more: a standby has taken over" if draft.stored.sealed_by else "until spec.fenced is false"
-        text = HANDED_OVER if draft.stored.handover else f"no commit is acknowledged {until}"
+        text = draft.command.fill(HANDED_OVER) if draft.stored.handover else f"no commit is acknowledged {until}"
         return Condition.of("Fenced", True, "MajorityFenced", text)
     return Condition.of(
         "Fenced",

@@ -24,6 +24,7 @@ from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, Identity
 from lakebase_operator.api.stream import SealedState
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.plan.branch_model import (
     BranchList,
     BranchStep,
@@ -415,6 +416,8 @@ class Observed:
     site: Site
     stored: Stored | None
     """None if there is no status. A platform that cannot read the status raises an error instead, and nothing is planned."""
+    command: Commands = field(default=Commands(), kw_only=True)
+    """Builds the command lines that messages advise."""
     members: Mapping[str, ObservedMember] = field(default_factory=lambda: MappingProxyType({}))
     """All members that the platform knows, including those that the status no longer lists."""
     safekeepers: Mapping[str, LastReport[SafekeeperReport]] = field(default_factory=lambda: MappingProxyType({}))

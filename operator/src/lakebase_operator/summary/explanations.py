@@ -25,6 +25,7 @@ class Explanation:
     text: str
     """What has happened, and what clients notice of it."""
     advice: str = ""
+    """For `Commands.fill`."""
     verb: str = ""
     """The command that goes with the advice, without the words that name the lakebase."""
     weight: Weight = Weight.PROBLEM
@@ -185,7 +186,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "StreamSealed": Explanation(
         "A standby has taken over, so this lakebase accepts no writes.",
-        "Send clients to the standby, or run `revive` if it never started. Read the commits that it lacks in a branch:",
+        "Send clients to the standby, or run `{revive}` if it never started. Read the commits that it lacks in a branch:",
         "branch create",
         Weight.OUTAGE,
         quotes=False,
@@ -199,7 +200,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "HandingOver": Explanation(
         "Writes have ended for a planned move to the standby.",
-        "Run `promote` there. To write here again instead:",
+        "Promote the standby. To write here again instead:",
         "handover --cancel",
         Weight.OUTAGE,
         quotes=False,
@@ -230,7 +231,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "SealUnconfirmed": Explanation(
         "Another standby has begun to take over, so the source accepts no writes.",
-        "If that standby has failed or was deleted, run `revive` at the source, or take over here:",
+        "If that standby has failed or was deleted, use the command `revive` at the source, or take over here:",
         "promote",
     ),
     "ProbeUnanswered": Explanation(

@@ -60,7 +60,7 @@ def notices(situation: Situation, moment: Moment) -> tuple[Notice, ...]:
         text = "None of its processes is running, so clients cannot connect. Its data is kept."
         return (Notice(Weight.WORK, text, advice="To start it:", command=situation.access.up),)
     if failure := situation.status.promotion_failure:
-        cause, _, ways = failure.partition("\n")
+        cause, _, ways = situation.access.command.with_context(failure).partition("\n")
         return (Notice(Weight.OUTAGE, f"{PROMOTION_FAILED.capitalize()}.", cause, ways), *_operator(situation))
     found = [
         *_operator(situation),
@@ -176,8 +176,8 @@ def _conditions(situation: Situation, moment: Moment) -> Iterator[Notice]:
             yield Notice(Weight.PROBLEM, text, advice="If this lasts, get the safekeepers running and reachable again.")
         elif condition.reason == "StreamSealed" and situation.status.has_handed_over:
             text = "A standby has taken over after a handover, so this lakebase accepts no writes."
-            advice = "Send clients to the standby. If it never started, and no lakebase was restored in its place, run `revive`."
-            yield Notice(Weight.OUTAGE, text, advice=advice)
+            advice = "Send clients to the standby. If it never started, and no lakebase was restored in its place, run:"
+            yield Notice(Weight.OUTAGE, text, advice=advice, command=situation.access.command("revive"))
         elif not condition.is_good and not _is_covered(condition, moment.phase):
             # A later operator may know further reasons.
             unknown = Explanation(f"The condition {condition.type} is {condition.status}: {condition.reason}.")
@@ -196,8 +196,10 @@ def _is_covered(condition: Condition, phase: str) -> bool:
 
 
 def _notice(situation: Situation, words: Explanation, message: str) -> Notice:
-    command = f"{situation.access.command(words.verb)} {words.operand}".rstrip() if words.verb else ""
-    return Notice(words.weight, words.text, OBJECT_KEY.sub("…", message) if words.quotes else "", words.advice, command)
+    build = situation.access.command
+    command = f"{build(words.verb)} {words.operand}".rstrip() if words.verb else ""
+    detail = OBJECT_KEY.sub("…", message) if words.quotes else ""
+    return Notice(words.weight, words.text, build.with_context(detail), build.fill(words.advice), command)
 
 
 def _unexplained(situation: Situation) -> Iterator[Notice]:
@@ -220,7 +222,7 @@ def _others(situation: Situation, moment: Moment) -> Iterator[Notice]:
     if failed := situation.measured.failed_queries:
         text = f"Monitoring lacks some of PostgreSQL's metrics, because these queries fail: {listed(failed)}."
         advice = "Correct your own queries in spec.postgres.metrics. The primary's log has each error:"
-        yield Notice(Weight.PROBLEM, text, advice=advice, command=f"{access.command('logs')} {status.primary}")
+        yield Notice(Weight.PROBLEM, text, advice=advice, command=access.command("logs", status.primary))
     if (last := status.backup and status.backup.last) and last.warning:
         yield Notice(Weight.PROBLEM, "The last backup is complete, but has a warning.", last.warning)
     if (borrowing := status.borrowing) is not None and borrowing.bytes:

@@ -283,8 +283,8 @@ function showRates(lakebase) {
 
 function showLakebases(state) {
   const { lakebases, shown } = state;
-  byId("choice").hidden = lakebases.length < 2;
-  if (lakebases.length < 2) return;
+  byId("choice").hidden = lakebases.length < (shown ? 2 : 1);
+  if (byId("choice").hidden) return;
   const troubled = lakebases.filter((known) => !["Ready", "Asleep", "Expired"].includes(known.phase)).length;
   text(byId("known"), troubled ? `Show (${troubled} of ${lakebases.length} not ready)` : "Show");
   const select = byId("lakebases");
@@ -293,7 +293,7 @@ function showLakebases(state) {
     const name = known.is_branch ? `branch ${known.name}` : known.name;
     text(option, known.phase === "Ready" ? name : `${name} (${stateText(known.phase)})`);
   });
-  if (select.value !== shown && document.activeElement !== select) select.value = shown;
+  if (select.value !== shown && (!shown || document.activeElement !== select)) select.value = shown;
 }
 
 function show(state) {
@@ -301,9 +301,11 @@ function show(state) {
   const lakebase = state.lakebase;
   for (const id of ["main", "figures", "health"]) byId(id).hidden = !lakebase;
   if (!lakebase) {
+    [drawn, document.title] = ["", "Lakebase"];
     text(byId("name"), "Lakebase");
     const elsewhere = `This operator waits to lead. ${state.leader} leads: forward a port of that pod.`;
-    text(byId("news"), state.leader ? elsewhere : "There is no lakebase yet.");
+    const missing = chosen ? `There is no lakebase or branch ${chosen}.` : "There is no lakebase yet.";
+    text(byId("news"), state.leader ? elsewhere : missing);
     return;
   }
   if (state.shown !== drawn) {
@@ -343,7 +345,7 @@ function show(state) {
 }
 
 function showMoments(entries, note) {
-  const cells = (entry) => [entry.time, String(entry.transaction ?? "–"), entry.what, entry.undo].map((value) => element("td", "", value));
+  const cells = (entry) => [entry.time, String(entry.transaction ?? "–"), entry.what, element("code", "", entry.undo)].map((value) => element("td", "", value));
   byId("moments").replaceChildren(...entries.map((entry) => element("tr", "", ...cells(entry))));
   byId("moments-table").hidden = entries.length === 0;
   text(byId("moments-note"), note);

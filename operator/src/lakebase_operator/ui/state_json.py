@@ -26,7 +26,8 @@ def document(
     leader: the operator replica that holds the lease, if not this one.
     """
     known = {name: snapshots[name] for name in sorted(snapshots)}
-    name = chosen if chosen in known else next(iter(known), "")
+    # Never another one in the place of the chosen: its address and its commands would be taken for the chosen one's.
+    name = (chosen if chosen in known else "") if chosen else next(iter(known), "")
     moment = from_observed(known[name].observed, known[name].events) if name else None
     return json.dumps(
         {

@@ -139,7 +139,7 @@ class KubernetesBranches:
             if self._person.seconds() > deadline:
                 raise CommandFailed(
                     f"branch {name} is deleted, but could not be recreated, since Kubernetes has not yet removed the "
-                    "Secrets with its passwords: run `branch create` when they are gone"
+                    "Secrets with its passwords: create it again when they are gone"
                 )
             self._person.pause()
         notes = {key: it for key, it in annotations(before).items() if not key.startswith(f"{naming.API_GROUP}/")}
@@ -159,7 +159,8 @@ class KubernetesBranches:
                 self._session.wait(self._api.create(new_object("Secret", meta, data=data)))
             except ApiFailed as error:
                 raise CommandFailed(
-                    f"branch {name} is reset, but gets a new password, which its clients must use: `dsn` prints it. "
+                    f"branch {name} is reset, but gets a new password, which its clients must use: "
+                    f"`{self._session.commands(name)('dsn')}` prints it. "
                     f"The old password could not be kept: {error}"
                 ) from error
 

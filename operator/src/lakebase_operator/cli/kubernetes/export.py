@@ -33,7 +33,7 @@ def export(lakebase: KubernetesTarget, *, claim: str, size: int | None, at: str)
     if lakebase.session.get("Pod", name) is not None:
         raise CommandFailed(
             "another export is running, or a killed one has left its pod behind: wait for that export, "
-            f"or run `kubectl delete pod {name}`"
+            f"or run `{lakebase.command.kubectl('delete', 'pod', name)}`"
         )
     _ensure_claim(lakebase, claim, size or 0)
     made = lakebase.session.wait(lakebase.session.api.create(wanted))
@@ -59,7 +59,7 @@ def _pod(lakebase: KubernetesTarget, claim: str, at: str) -> Object:
     pod = lakebase.session.get("Pod", server)
     if pod is None:
         raise CommandFailed(
-            f"page server {server} has no pod, and the export must read from it: `kubectl lakebase status` says why"
+            f"page server {server} has no pod, and the export must read from it: `{lakebase.command('status')}` says why"
         )
     containers = cast("dict[str, list[dict[str, str]]]", pod["spec"])["containers"]
     image = next(each["image"] for each in containers if each["name"] == Role.PAGE_SERVER.value)

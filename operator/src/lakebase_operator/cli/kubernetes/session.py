@@ -52,8 +52,13 @@ def connected(namespace: str | None, context: str | None = None) -> Generator[Se
         use_context(context)
         with asyncio.Runner() as runner:
             api = runner.run(connect())
+            session = Session(api, runner, Person(_POLL_SECONDS), namespace or access.namespace, access.context_name)
             try:
-                yield Session(api, runner, Person(_POLL_SECONDS), namespace or access.namespace, access.context_name)
+                yield session
+            except CommandFailed as error:
+                # It may quote the operator.
+                error.args = (session.commands("").with_context(str(error)),)
+                raise
             finally:
                 runner.run(api.close())
     except (NoApiServer, ApiFailed) as error:

@@ -281,7 +281,7 @@ class KubernetesTarget(Target):
         if "password" not in data:
             raise CommandFailed(
                 f"the namespace {self.namespace} has no Secret {place} with the key `password`: "
-                "create it with `kubectl create secret generic`"
+                f"create it with `{self.command.kubectl('create', 'secret', 'generic', place, '--from-file=password=FILE')}`"
             )
         return base64.b64decode(data["password"]).decode(errors="replace")
 

@@ -37,6 +37,7 @@ from lakebase_operator.platform.local.branches import change_branch, read_branch
 from lakebase_operator.platform.local.directory import READ_WRITE, Directory
 from lakebase_operator.platform.local.engine import NotReady, find_postgres
 from lakebase_operator.platform.local.family import Family
+from lakebase_operator.platform.local.invocation import FOR_JSON
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.members import MARK
 from lakebase_operator.platform.local.supervisor import running_supervisor
@@ -58,11 +59,12 @@ def with_target(
     verb: Callable[..., None], root: Path, branch: str | None = None, file: Path | None = None, **options: object
 ) -> None:
     """Runs a verb of `cli/verbs/`. file: that of `branch -f`, which does here what `kubectl apply` does on Kubernetes."""
-    target = LocalTarget(directory := existing(root, branch))
+    directory = existing(root, branch)
     if file is None:
-        verb(target, Person(_POLL_SECONDS), **options)
+        with FOR_JSON.set(bool(options.get("as_json"))):
+            verb(LocalTarget(directory), Person(_POLL_SECONDS), **options)
         return
-    target.check_running()
+    LocalTarget(directory).check_running()
     seconds = cast("float", options.pop("timeout"))
     if any(value not in (None, ()) and value is not False for value in options.values()):
         raise CommandFailed(

@@ -40,7 +40,7 @@ def print_how_to_connect(directory: Directory) -> None:
     if status.holds("Fenced"):
         verb = "handover --cancel" if status.handover else "fence --release"
         release = f"no client can write until `{directory.command(verb)}`"
-        print(f"  fenced: {status.sealed_text if status.sealed_by else release}")
+        print(f"  fenced: {status.sealed_text(directory.command) if status.sealed_by else release}")
         return
     without_primary = "waking up" if status.is_waking else "asleep until a client connects"
     is_served = status.primary and not status.is_asleep
@@ -64,5 +64,5 @@ def print_ui(directory: Directory) -> None:
     """`ui`: prints the address of the operator's page. Raises: NotReady."""
     address = ui_address(directory)
     if not address:
-        raise NotReady(f"the status web page is off: run {directory.up} with --ui to turn it on")
+        raise NotReady(f"the status web page is off: run {directory.up_with('--ui')} to turn it on")
     print(address)

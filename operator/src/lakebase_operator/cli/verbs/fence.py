@@ -16,7 +16,9 @@ def fence(target: Target, person: Person, *, release: bool) -> None:
     target.check_running()
     only_lakebase(target, "fence")
     if release and ((before := target.read_status()).sealed_by or before.handover):
-        raise CommandFailed(before.sealed_text if before.sealed_by else HANDED_OVER)
+        raise CommandFailed(
+            before.sealed_text(target.command) if before.sealed_by else target.command.fill(HANDED_OVER)
+        )
     generation, deadline = target.declare_fenced(not release), person.seconds() + FENCE_SECONDS
     while not (text := confirmation(status := target.read_status(), generation, release=release)):
         if person.seconds() > deadline:
@@ -24,13 +26,14 @@ def fence(target: Target, person: Person, *, release: bool) -> None:
         person.pause()
     # A fence is for one log, and each branch has its own.
     names = ", ".join(entry.name for entry in status.branches if entry.state is BranchState.MADE)
+    text = target.command.fill(text)
     person.tell(
         f"{text}\nits branches are not fenced, and can still accept writes: {names}" if names and not release else text
     )
 
 
 def confirmation(status: ClusterStatus, generation: int, *, release: bool) -> str:
-    """Returns the success message once the fence or release of this spec generation is in force; empty until then."""
+    """Returns a message for `Commands.fill` once the fence or release of this generation is in force; empty until then."""
     # A refused generation counts too: fencing applies even if the rest of the manifest is invalid.
     if max(status.observed_generation, status.refused_generation) < generation:
         return ""
@@ -42,7 +45,7 @@ def confirmation(status: ClusterStatus, generation: int, *, release: bool) -> st
         )
     if release:
         return f"released: {status.primary} is the primary, and accepts writes" if status.holds("Available") else ""
-    return "fenced: no client can write until you run `fence --release`" if status.holds("Fenced") else ""
+    return "fenced: no client can write until you run `{fence --release}`" if status.holds("Fenced") else ""
 
 
 def unconfirmed(status: ClusterStatus) -> str:

@@ -20,7 +20,7 @@ def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, time
     status = lakebase.read_status()
     no_standby(lakebase, status)
     if status.sealed_by:
-        raise CommandFailed(status.sealed_text)
+        raise CommandFailed(status.sealed_text(lakebase.command))
     if status.stream is None:
         raise CommandFailed(f"{lakebase.name} has no stream that a standby could follow: set spec.backup.stream")
     if cancel:
@@ -36,7 +36,7 @@ def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, time
     _carry_out(lakebase, person, RequestKind.HANDOVER, timeout)
     person.tell(
         "writes have ended, and the stream has every commit: "
-        f"run `promote` on the standby, or `{lakebase.command('handover --cancel')}` here"
+        f"use the command `promote` on the standby, or `{lakebase.command('handover --cancel')}` here"
     )
 
 
@@ -47,7 +47,7 @@ def _carry_out(lakebase: Target, person: Person, kind: RequestKind, timeout: flo
         if status.refusal is not None and status.refusal.request == request.id:
             raise CommandFailed(f"{lakebase.name} stays as it was: {status.refusal.problem}")
         if status.sealed_by and kind is RequestKind.CANCEL_HANDOVER:
-            raise CommandFailed(f"too late: {status.sealed_text}")
+            raise CommandFailed(f"too late: {status.sealed_text(lakebase.command)}")
         if is_taken and _is_done(lakebase, status, kind):
             return
         if not is_taken and person.seconds() - began > ANSWER_SECONDS and withdraw(lakebase, person, request):

@@ -52,9 +52,7 @@ def history(
     if as_json:
         person.tell_json({"entries": list(map(_for_json, listing.entries)), "remarks": listing.remarks})
         return
-    rows = [
-        (entry.time, entry.transaction or "-", f"{entry.what}  # {_undo(target, entry)}") for entry in listing.entries
-    ]
+    rows = [(entry.time, entry.transaction or "-", f"{entry.what}  # {entry.undo}") for entry in listing.entries]
     lines = [f"{time:23}  {xid:<11}  {what}" for time, xid, what in [("time", "transaction", "what"), *rows]]
     person.tell("\n".join(lines) if rows else nothing)
     if table is None:
@@ -77,7 +75,9 @@ def read_history(target: Target, person: Person, wanted: Wanted) -> Listing:
         where = "later than --until" if isinstance(until, Time) else "in the future"
         raise CommandFailed(f"--since: {wanted.first!r} is {where}: check the time and its zone")
     if wanted.table is None:
-        return search(target.page_servers, lambda servers: list_history(servers, since, until, wanted.limit))
+        return search(
+            target.page_servers, lambda servers: list_history(servers, target.command, since, until, wanted.limit)
+        )
     return _list_table(target, person, wanted.table, wanted, since, until)
 
 
@@ -145,13 +145,10 @@ def _list_table(
         with PastWal(shell) as wal:
             return search(
                 target.page_servers,
-                lambda servers: list_table_history(servers, person, wal, found, since, until, wanted.limit),
+                lambda servers: list_table_history(
+                    servers, target.command, person, wal, found, since, until, wanted.limit
+                ),
             )
-
-
-def _undo(target: Target, entry: Entry) -> str:
-    verb, _, arguments = entry.undo.partition(" ")
-    return f"{target.command(verb)} {arguments}"
 
 
 def _for_json(entry: Entry) -> dict[str, object]:

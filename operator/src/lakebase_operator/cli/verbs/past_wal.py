@@ -166,6 +166,6 @@ class PastWal:
         if _IS_UNKNOWN.search(said):
             raise Unreadable(
                 "the primary runs an earlier release of the engine, which cannot read WAL for this command: "
-                "upgrade the engine (on Kubernetes spec.image, on this machine with `lakebase down` and `lakebase up`)"
+                "upgrade the engine (on Kubernetes spec.image, on this machine by stopping the lakebase and starting it again)"
             )
         raise Unreadable(said or "the program that reads the WAL gave no output")

@@ -58,7 +58,7 @@ def promote(
             raise CommandFailed(f"nothing was changed, since {lacking}")
         if missing := _reach(state).missing:
             if not before_missing:
-                raise CommandFailed(f"nothing was changed, since {_reach(state).missing_text}")
+                raise CommandFailed(f"nothing was changed, since {_reach(state).missing_text(lakebase.command)}")
             to = f"{BEFORE_MISSING}{missing}"
         for line in (
             *_losses(state, may_evade=_may_evade_limit(lakebase, state)),
@@ -201,7 +201,7 @@ def _losses(state: StandbyStatus, *, may_evade: bool) -> Iterator[str]:
     if reach.is_ended and not reach.has_gap:
         yield "the source has handed over: no commit is lost"
         if not reach.is_echoed:
-            yield "do not run `handover --cancel` there afterwards: with a replicated bucket, both sides would then write"
+            yield "do not cancel the handover there afterwards: with a replicated bucket, both sides would then write"
         return
     if state.lag_ms is None:
         yield f"it is unknown which commits {state.source} lacks"
@@ -215,7 +215,7 @@ def _losses(state: StandbyStatus, *, may_evade: bool) -> Iterator[str]:
     if state.verification_problem:
         yield f"the last verification has failed: {state.verification_problem}"
     if state.lag_ms is not None and state.lag_ms < _LIVE_MS_MAX:
-        yield "the source may still be running: to lose nothing, run `handover` there first"
+        yield "the source may still be running: to lose nothing, use the command `handover` there first"
     limit = format_duration(reach.max_loss_ms)
     if reach.max_loss_ms and not reach.is_echoed:
         yield f"the promotion waits for the source's maxLoss of {limit}, but that stops the source only if it reads this bucket"

@@ -36,7 +36,7 @@ def confirmation(status: ClusterStatus, generation: int, count: int) -> str:
     if status.refused_generation >= generation:
         raise CommandFailed(
             "the number of page servers was saved in the manifest, but is not applied, "
-            "because the manifest is invalid: `status` or the event ManifestRefused shows the mistake"
+            "because the manifest is invalid: the status or the event ManifestRefused shows the mistake"
         )
     if status.observed_generation < generation:
         return ""

@@ -27,7 +27,7 @@ def restart(target: Target, person: Person, *, now: bool, timeout: float) -> Non
                 f"`{target.command('cancel')}` withdraws the request"
             )
         if is_taken and state.requested and state.until:
-            person.tell(f"{state.waiting_text}. `{target.command('restart')} --now` does not wait.")
+            person.tell(f"{state.waiting_text}. `{target.command('restart', '--now')}` does not wait.")
             return
         if is_taken and not state.requested and state.rollout is None:
             rest = f"; {state.waiting_text}" if state.waiting else ""

@@ -36,8 +36,9 @@ def restore(
         host, name = lakebase.named(lakebase.host_name), lakebase.name
         raise CommandFailed(
             f"{name} is a branch, which cannot be restored in place. "
-            f"`{host.command('branch create')} NAME --from {name} --at MOMENT` makes a new branch with its earlier data, "
-            f"and `{host.command('branch reset')} {name}` replaces its data with its parent's current data"
+            f"`{host.command('branch create', 'NAME', '--from', name, '--at', 'MOMENT')}` "
+            "makes a new branch with its earlier data, "
+            f"and `{host.command('branch reset', name)}` replaces its data with its parent's current data"
         )
     status, serving = present_state(lakebase)
     if undo is None:
@@ -60,7 +61,7 @@ def restore(
         )
     kept_for = format_duration(lakebase.accepted_spec().retention.undo_for)
     person.tell(
-        f"The database as it is now is kept for {kept_for}: `{lakebase.command('restore')} --undo` returns to it."
+        f"The database as it is now is kept for {kept_for}: `{lakebase.command('restore', '--undo')}` returns to it."
     )
     if not yes:
         person.confirm(f"Restore {lakebase.name}?" if kind is RequestKind.RESTORE else "Undo?")
@@ -301,6 +302,6 @@ def _closing(lakebase: Target, status: ClusterStatus, record: RestoreRecord) -> 
         lines.append(status.bootstrap.warning)
     for kept in status.kept:
         if kept.branch == record.from_branch:
-            undo = f"{lakebase.command('restore')} --undo"
+            undo = lakebase.command("restore", "--undo")
             lines.append(f"The previous state is kept until {time_text(kept.until_ms)}: `{undo}` returns to it.")
     return "\n".join(lines)

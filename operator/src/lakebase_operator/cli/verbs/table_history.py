@@ -13,6 +13,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.history_key import RowKey, read_key
 from lakebase_operator.cli.verbs.past_wal import Commit, PastWal, Stretch, Unreadable, Write
 from lakebase_operator.cli.verbs.undo.sessions import connect
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform.history.catalog import ATTRELID, PG_ATTRIBUTE, PG_DATABASE, Catalog, printable
 from lakebase_operator.platform.history.listing import Listing, TableEntry, find_span, summary
 from lakebase_operator.platform.history.servers import End, Servers, Unanswered, written
@@ -79,6 +80,7 @@ def find_table(shell: PrimaryShell, database: str, name: str, key: Sequence[str]
 
 async def list_table_history(
     servers: Servers,
+    command: Commands,
     person: Person,
     wal: PastWal,
     table: FoundTable,
@@ -118,10 +120,10 @@ async def list_table_history(
     shown = search.found[:limit]
     if len(search.found) > limit:
         remarks.append(
-            f"older entries are not shown: to see them, run `history` with --until {written(shown[-1].commit.lsn)}"
+            f"older entries are not shown: to see them, run the same command with --until {written(shown[-1].commit.lsn)}"
         )
     ends = await servers.ends({each.commit.xid: each.commit.lsn for each in shown})
-    entries = (_entry(database, each, end) for each in reversed(shown) if (end := _own_end(ends, each.commit)))
+    entries = (_entry(command, database, each, end) for each in reversed(shown) if (end := _own_end(ends, each.commit)))
     if lost := [str(each.commit.xid) for each in shown if _own_end(ends, each.commit) is None]:
         remarks.append(f"these transactions changed the table, but the history lacks their commits: {', '.join(lost)}")
     return Listing(tuple(entries), tuple(dict.fromkeys(remarks)))
@@ -242,7 +244,7 @@ def _own_end(ends: Mapping[int, End], commit: Commit) -> End | None:
     return end if end is not None and end.committed and end.xid == commit.xid else None
 
 
-def _entry(database: str, transaction: _Transaction, end: End) -> TableEntry:
+def _entry(command: Commands, database: str, transaction: _Transaction, end: End) -> TableEntry:
     rows, name = {kind: transaction.rows[kind] for kind in _KINDS}, transaction.layout.name
     counts = (f"{count:,} row{'s' * (count != 1)} {kind} in {name}" for kind, count in rows.items() if count > 0)
     deeds = (*transaction.deeds, *counts)
@@ -252,7 +254,7 @@ def _entry(database: str, transaction: _Transaction, end: End) -> TableEntry:
         end.xid,
         summary(database, deeds),
         deeds,
-        undo_command(end.xid, database, deeds),
+        undo_command(command, end.xid, database, deeds),
         rows,
         any(deed.startswith("truncated ") for deed in transaction.deeds),
     )

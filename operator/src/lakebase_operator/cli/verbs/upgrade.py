@@ -56,7 +56,7 @@ def upgrade(
     if to < present:
         raise CommandFailed(
             f"{lakebase.name} runs PostgreSQL {present}, and you can upgrade only to a later major version: "
-            f"`{lakebase.command('upgrade')} --undo` undoes an upgrade; "
+            f"`{lakebase.command('upgrade', '--undo')}` undoes an upgrade; "
             "otherwise, use pg_dump to move the data to an older version"
         )
     seconds = _rehearse(lakebase, person, to, timeout, keeps_branch=rehearse)
@@ -72,7 +72,7 @@ def upgrade(
         f"If PostgreSQL {to} is not ready after {limit:g} s, the upgrade is cancelled and PostgreSQL {present} restarts."
     )
     person.tell(
-        f"For {kept_for}, `{lakebase.command('upgrade')} --undo` returns to PostgreSQL {present}, "
+        f"For {kept_for}, `{lakebase.command('upgrade', '--undo')}` returns to PostgreSQL {present}, "
         "but loses all writes made after the upgrade."
     )
     if not yes:
@@ -215,7 +215,7 @@ def _state_before(lakebase: Target, status: ClusterStatus) -> str:
         raise CommandFailed(f"{lakebase.name} has no upgrade to undo: it runs PostgreSQL {status.postgres_major}")
     if all(kept.branch != record.from_branch for kept in status.kept):
         raise CommandFailed(
-            f"the state before the upgrade has expired: `{lakebase.command('restore')} --to {record.lsn}` restores it if the "
+            f"the state before the upgrade has expired: `{lakebase.command('restore', '--to', record.lsn)}` restores it if the "
             "history still reaches back that far"
         )
     return record.from_branch

@@ -1,5 +1,6 @@
 """Renders the summary of a lakebase for a terminal: what `status` shows without `--verbose`, on both platforms."""
 
+import re
 import textwrap
 from collections.abc import Iterator
 
@@ -46,5 +47,8 @@ def _row(label: str, text: str, width: int | None, style: str = "dim") -> Text:
     lines = ["".join(it if it.isprintable() else " " for it in text)]
     if width is not None:
         columns = max(_TEXT_COLUMNS_MIN, width - margin)
-        lines = textwrap.wrap(lines[0], columns, break_long_words=False, break_on_hyphens=False)
+        # The first line of a broken command would run without its `--branch`.
+        joined = re.sub("`[^`]*`", lambda found: found[0].replace(" ", "\0"), lines[0])
+        wrapped = textwrap.wrap(joined, columns, break_long_words=False, break_on_hyphens=False)
+        lines = [line.replace("\0", " ") for line in wrapped]
     return Text.assemble(_INDENT, (label.ljust(_LABEL_COLUMNS), style), f"\n{' ' * margin}".join(lines))

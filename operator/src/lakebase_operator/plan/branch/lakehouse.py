@@ -86,7 +86,7 @@ def _judge(draft: Draft, declared: Lakehouse) -> tuple[str, str]:
     if report.stopped:
         return "TableStopped", report.first_problem + (f"; and {report.stopped - 1} more" if report.stopped > 1 else "")
     if report.copying:
-        return "TablesCopying", "`lakehouse` lists the tables that are being copied"
+        return "TablesCopying", f"`{draft.command('lakehouse')}` lists the tables that are being copied"
     if report.lag_seconds * 1000 > (limit_ms := _LAG_MS_MAX + 2 * declared.every):
         return "TablesBehind", report.first_problem or f"a table lags by more than {format_duration(limit_ms)}"
     if report.position == 0:

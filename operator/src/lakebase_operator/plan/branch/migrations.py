@@ -83,13 +83,13 @@ def _conditions(draft: Draft, _log: Log) -> list[Condition]:
         reason, text = (
             "MigrationInterrupted",
             f"a restore or an upgrade has ended the migration of {', '.join(interrupted)}, and the source may still keep WAL "
-            "for it: see `migrate status`",
+            f"for it: see `{draft.command('migrate status')}`",
         )
     elif stalled:
         reason, text = (
             "MigrationStalled",
-            f"{', '.join(stalled)}: no changes are applied, so the source keeps all its WAL: see `migrate status`, or run "
-            "`migrate abort`",
+            f"{', '.join(stalled)}: no changes are applied, so the source keeps all its WAL: "
+            + draft.command.fill("see `{migrate status}`, or run `{migrate abort}`"),
         )
     else:
         reason, text = "MigrationUnderWay", "; ".join(f"migration of {it.database}: {it.step}" for it in migrations)

@@ -105,7 +105,8 @@ def roll_out(draft: Draft, log: Log) -> None:
     compare(draft, outdated, resized)
     for former in [it for it in outdated if _keeps_former_pod(draft.observed.members[it.name], it)]:
         outdated.remove(former)
-        draft.wait(f"{former.name}: keeps its former pod: make room and run `restart`, or declare a pod that fits")
+        restart = draft.command("restart")
+        draft.wait(f"{former.name}: keeps its former pod: make room and run `{restart}`, or declare a pod that fits")
     if end_restart_drain(draft):
         return
     _note_restarted(draft)

@@ -134,10 +134,10 @@ _TABLE = (
         _is_migrating,
         holds_saying={
             Work.BEGIN_RESTORE: (
-                "a migration is under way, and its stream would break: end it first with `migrate finish` or `migrate abort` "
-                "(see `migrate status`), or look at that moment in a branch"
+                "a migration is under way, and its stream would break: end it first with `{migrate finish}` or `{migrate abort}` "
+                "(see `{migrate status}`), or look at that moment in a branch"
             ),
-            Work.PREPARE_RESTORE: "a migration has begun meanwhile, and its stream would break: see `migrate status`",
+            Work.PREPARE_RESTORE: "a migration has begun meanwhile, and its stream would break: see `{migrate status}`",
         },
     ),
     _Row(
@@ -180,4 +180,5 @@ _ROWS_OF = {work: [row for row in _TABLE if work in (*row.holds, *row.holds_sayi
 
 def held_by(draft: Draft, work: Work) -> str:
     """What holds this work up, in the words of the first such row; empty if the work may go on."""
-    return next((row.holds_saying.get(work, row.name) for row in _ROWS_OF[work] if row.is_under_way(draft)), "")
+    words = (row.holds_saying.get(work, row.name) for row in _ROWS_OF[work] if row.is_under_way(draft))
+    return draft.command.fill(next(words, ""))

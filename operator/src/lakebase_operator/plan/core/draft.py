@@ -53,7 +53,7 @@ class Draft:
         """The spec with the changes that wait for the maintenance window, which `spec` lacks."""
         self.held: HeldSpec | None = None
         """With a window: the values that stay in force for this branch, including those that `spec` cannot express."""
-        self.name, self.site = whole.name, whole.site
+        self.name, self.site, self.command = whole.name, whole.site, whole.command
         self.kind = Kind.SUCCESSOR if successor is not None else Kind.MAIN if whole.host is None else Kind.NAMED
         self.whole = whole
         self.observed = own_view(whole) if successor is None else successor_view(whole, successor)

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from lakebase_operator.api.point_in_time import Moment, Time
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform.history.catalog import PG_DATABASE, Catalog, printable
 from lakebase_operator.platform.history.servers import (
     End,
@@ -45,7 +46,7 @@ class Entry:
     deeds: tuple[str, ...]
     """The parts of `what`, unabridged."""
     undo: str
-    """The verb and the arguments that undo the transaction, or show the data as it was."""
+    """The command line that undoes the transaction, or shows the data as it was."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +72,7 @@ class _Located(Reply):
 
 
 async def list_history(
-    servers: Servers, since: Moment | None = None, until: Moment | None = None, limit: int = ENTRIES
+    servers: Servers, command: Commands, since: Moment | None = None, until: Moment | None = None, limit: int = ENTRIES
 ) -> Listing:
     """Returns the newest entries after `since`, up to `until`. Raises: Unanswered if the first page server fails."""
     remarks: list[str] = []
@@ -93,7 +94,7 @@ async def list_history(
     done = 0
     while done < min(len(commits), ENTRIES_MAX) and len(entries) < limit:
         some = commits[done : done + ENTRIES]
-        described = await asyncio.gather(*(_entry(servers, end, notes, remarks) for end, notes in some))
+        described = await asyncio.gather(*(_entry(servers, command, end, notes, remarks) for end, notes in some))
         entries |= {end.lsn: entry for (end, _), entry in zip(some, described, strict=True) if entry.deeds}
         done += len(some)
     if done < len(commits):
@@ -109,7 +110,7 @@ async def list_history(
                 None,
                 what,
                 (what,),
-                f"psql --at {written(point.lsn)}",
+                command("psql", "--at", written(point.lsn)),
             )
     order = sorted(entries)
     if len(order) > limit:
@@ -122,10 +123,10 @@ async def list_history(
     if rows_cut > cut:
         remarks.append(
             "older large transactions may be missing from the list, and row counts may be too low: "
-            f"to search further back, run `history` with --until {written(rows_cut)}"
+            f"to search further back, run: {command('history', '--until', written(rows_cut))}"
         )
     if is_cut:
-        remarks.append(f"older entries are not shown: to see them, run `history` with --until {written(cut)}")
+        remarks.append(f"older entries are not shown: to see them, run: {command('history', '--until', written(cut))}")
     return Listing(tuple(entries[lsn] for lsn in order[-limit:]), tuple(dict.fromkeys(remarks)))
 
 
@@ -199,7 +200,7 @@ async def _commits(servers: Servers, notes: Sequence[Note], after: int, through:
     return sorted(notable, key=lambda each: -each[0].lsn)
 
 
-async def _entry(servers: Servers, end: End, notes: Sequence[Note], remarks: list[str]) -> Entry:
+async def _entry(servers: Servers, command: Commands, end: End, notes: Sequence[Note], remarks: list[str]) -> Entry:
     # A transaction works in one database, and in the shared catalogs, whose database is 0.
     oid = max(note.database for note in notes)
     notes = [note for note in notes if note.database]
@@ -218,5 +219,5 @@ async def _entry(servers: Servers, end: End, notes: Sequence[Note], remarks: lis
         end.xid,
         summary(database, deeds),
         tuple(deeds),
-        undo_command(end.xid, database, deeds),
+        undo_command(command, end.xid, database, deeds),
     )

@@ -1,10 +1,17 @@
 """How clients and commands reach a lakebase or a branch on Kubernetes, for `status` and the web page."""
 
 from lakebase_operator import naming
-from lakebase_operator.command_lines import Commands
+from lakebase_operator.command_lines import PLUGIN, Commands
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port
 from lakebase_operator.summary.situation import Access
+
+
+def commands_of(key: str) -> Commands:
+    """Returns the operator's command lines for `NAMESPACE/LAKEBASE` or `NAMESPACE/LAKEBASE/BRANCH`. It knows no context."""
+    namespace, _, names = key.partition("/")
+    lakebase, _, branch = names.partition("/")
+    return Commands(PLUGIN, lakebase, branch, namespace=namespace)
 
 
 def access_to(command: Commands) -> Access:

@@ -38,6 +38,6 @@ def advice(secret: Object) -> str:
     accept = f"kubectl annotate secret {name} --namespace {namespace} {naming.ANNOTATION_UID}={meta['uid']} --overwrite"
     return (
         f"Secret {name} came from a backup: this is a copy, whose pages in object storage are those of the original, and nothing "
-        f"is done for it. If the original is gone for good: `{accept}`. Else delete this one, and have `kubectl lakebase export` "
+        f"is done for it. If the original is gone for good: `{accept}`. Else delete this one, and have an export "
         "of the original make a second lakebase"
     )

@@ -15,7 +15,6 @@ from prometheus_client.registry import Collector
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import DeletionPolicy
-from lakebase_operator.command_lines import PLUGIN, Commands
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.access import access_to
 from lakebase_operator.platform.kubernetes.api import Api
@@ -295,10 +294,7 @@ class Fleet(Collector):
             return read_port(target_of(self.objects, namespace, member).address, PORTS[Port.METRICS], path)
 
         measured = self._measurements.latest(name, status, lambda: measure(status, host, read))
-        reach, members = (
-            access_to(Commands(PLUGIN, observed.name, namespace=namespace)),
-            from_observed(observed).members,
-        )
+        reach, members = access_to(observed.command), from_observed(observed).members
         return Situation(observed.name, status, observed.now_ms, reach, snapshot.spec, host, members, measured)
 
     def page_servers(self, name: str) -> AbstractAsyncContextManager[Servers]:

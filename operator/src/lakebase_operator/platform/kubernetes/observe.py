@@ -15,6 +15,7 @@ from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.model import Observed, ObservedMember, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem, StorageTrouble
 from lakebase_operator.platform import CallFailed, StatusUnreadable
+from lakebase_operator.platform.kubernetes.access import commands_of
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.copied_namespace import is_stray
 from lakebase_operator.platform.kubernetes.custom_resources import read_request, read_status
@@ -120,6 +121,7 @@ class Observer:
         )
         return replace(
             polled,
+            command=commands_of(f"{self._owner.namespace}/{self._owner.key}"),
             members=members,
             room=self._nodes.room(cluster.spec.overlay),
             host_zones={it.name: self._zone_of_pod(it.name) for it in host.status.safekeepers} if host else {},
@@ -330,7 +332,7 @@ def _trouble(process: Process | None, claim: Object | None, now: datetime) -> st
     if process is None and gone_at is not None and since(str(gone_at), now) > _DELETION_SECONDS:
         return (
             "its volume claim is being deleted, and does not go: another pod uses it, or a finalizer holds it. "
-            f"`kubectl describe pvc {meta['name']}` names both"
+            f"`kubectl describe pvc {meta['name']} -n {meta['namespace']}` names both"
         )
     if _UNBOUND not in message:
         return message

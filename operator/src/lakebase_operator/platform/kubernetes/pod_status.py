@@ -307,7 +307,8 @@ def _trouble(pod: Object, waiting: Mapping[str, str], now: datetime) -> str:
     if (condition := conditions(pod).get("PodScheduled", {})).get("status") == "False":
         return f"{condition.get('reason', '')}: {condition.get('message', '')}"[:_MESSAGE_CHARACTERS]
     if waiting and _lacks(pod, PREPARED, _NO_PROGRESS_SECONDS, now):
-        return "its node does not get its volumes or its network ready: `kubectl describe pod` says why"
+        describe = f"kubectl describe pod {metadata(pod)['name']} -n {metadata(pod)['namespace']}"
+        return f"its node does not get its volumes or its network ready: `{describe}` says why"
     return ""
 
 

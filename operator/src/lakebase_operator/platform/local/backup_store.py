@@ -47,7 +47,7 @@ def check_copy(directory: Directory, spec: ClusterSpec) -> None:
     if spec.backup is None or is_borrowing:
         raise NotReady(
             f"{directory.root} was copied before it had all layers of the backup that it was restored from: copy it again "
-            "when `status` shows none left, or add --original-is-gone"
+            "when the original's status shows none left, or add --original-is-gone"
         )
     before, url = read_manifest(directory).spec.backup, spec.backup.to.url
     if before is not None and before.to.url.rstrip("/") == url.rstrip("/"):
@@ -74,7 +74,7 @@ def job_environment(storage: ObjectStorage | None, own_kms_key: str | None = Non
     if own and not any(name.startswith(f"{KEYS_PREFIX}AWS_") for name in os.environ):
         raise ProgramFailed(
             f"there are no keys for {storage.endpoint}: set {KEYS_PREFIX}AWS_ACCESS_KEY_ID and "
-            f"{KEYS_PREFIX}AWS_SECRET_ACCESS_KEY, then run `down` and `up`"
+            f"{KEYS_PREFIX}AWS_SECRET_ACCESS_KEY, then stop the lakebase and start it again"
         )
     encrypting = kms_variables(own_kms_key) | kms_variables(storage.kms_key, KEYS_PREFIX)
     if encrypting and not any(name.startswith(_BACKUP_VARIABLES) for name in os.environ):

@@ -30,7 +30,7 @@ def existing_branch(directory: Directory, name: str) -> Directory:
     """Returns the directory of a branch that a user names. Raises: NotReady if there is no such branch."""
     names = [branch.branch for branch in all_branches(directory) if not is_deleted(branch)]
     if name not in names:
-        known = f"it has {', '.join(names)}" if names else f"`{directory.command('branch create')} NAME` makes one"
+        known = f"it has {', '.join(names)}" if names else f"`{directory.command('branch create', 'NAME')}` makes one"
         raise NotReady(f"the lakebase in {directory.root} has no branch {name!r}: {known}")
     return directory.of_branch(name)
 

@@ -197,5 +197,5 @@ def _export(directory: Directory, url: str, moment: str = "") -> str:
     stored = read_status(directory)
     identity = stored.status.identity if stored is not None else None
     names = f" --cluster {identity.cluster} --branch {identity.branch}" if identity is not None else ""
-    export = f"lakebase export --to OUT --object-storage {quote(url)}{names}{moment}"
+    export = f"lakebase engine export --to OUT --object-storage {quote(url)}{names}{moment}"
     return f"`{export}`, and `up` with another --dir and spec.bootstrap.import.from.path: OUT"

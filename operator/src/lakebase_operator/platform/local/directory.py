@@ -194,9 +194,13 @@ class Directory:
     @property
     def up(self) -> str:
         """The `up` command for this directory, for messages. Without `--dir` it would create another lakebase."""
+        return self.up_with()
+
+    def up_with(self, *options: str) -> str:
+        """Like `up`, with further options."""
         # A user of `lakebase up` may have no file, and needs one only if the stored manifest is lost.
         needs_file = not invocation.is_short() or (self.exists and not is_present(self.manifest_file))
-        return f"`{self.command.anywhere('up -f FILE' if needs_file else 'up')}`"
+        return f"`{self.command.anywhere('up -f FILE' if needs_file else 'up', *options)}`"
 
     @property
     def status_command(self) -> str:

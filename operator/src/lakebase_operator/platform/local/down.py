@@ -87,7 +87,8 @@ def _remove_objects(directory: Directory) -> None:
         root = directory.root
         by_hand = "" if may_have_users_files(root) else f", and `rm -r {quote(str(root))}` leaves them there"
         raise NotReady(
-            f"everything has stopped, but its objects stay in {url}: {why}; `down --delete-data` tries again{by_hand}"
+            f"everything has stopped, but its objects stay in {url}: {why}; "
+            f"`{directory.command('down --delete-data')}` tries again{by_hand}"
         ) from error
 
 

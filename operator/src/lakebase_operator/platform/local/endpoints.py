@@ -30,7 +30,12 @@ async def forward(directory: Directory) -> None:
     ports = {port: directory.endpoint(which) for port, which in _PORTS.items()}
     settings = directory.settings()
     proxy = LocalProxy(
-        directory.targets, settings.name, settings.loopback, ports, refusal=lambda: standby_refusal(directory.status)
+        directory.targets,
+        settings.name,
+        settings.loopback,
+        ports,
+        command=directory.command.anywhere,
+        refusal=lambda: standby_refusal(directory.status),
     )
     own = asyncio.ensure_future(proxy.run())
     branches = asyncio.ensure_future(BranchEndpoints(directory).run())
@@ -92,7 +97,8 @@ class BranchEndpoints:
         ports, problem = {Port.READ_WRITE: read_write, Port.READ_ONLY: read_only}, ""
         while True:
             try:
-                await LocalProxy(self._directory.of_branch(name).targets, name, self._loopback, ports, "branch").run()
+                own = self._directory.of_branch(name)
+                await LocalProxy(own.targets, name, self._loopback, ports, "branch", command=own.command.anywhere).run()
             except OSError as error:
                 if str(error) != problem:
                     _log.error("branch %s cannot be reached: %s", name, error)

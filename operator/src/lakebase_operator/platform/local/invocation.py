@@ -12,6 +12,8 @@ from lakebase_operator.command_lines import LOCAL, Commands
 
 FROM_PYTHON = ContextVar("from_python", default=False)
 """Set during a call of the Python API, whose user has typed no command, and knows `lakebase VERB` from the manual."""
+FOR_JSON = ContextVar("for_json", default=False)
+"""Set during a verb with `--json`. Its reader is a program, which may run a command in another working directory."""
 
 
 def is_short() -> bool:
@@ -29,6 +31,6 @@ def commands(root: Path | None = None) -> Commands:
     is_default = False
     # The working directory may have been deleted.
     with suppress(FileNotFoundError):
-        is_default = root == Path(".lakebase").resolve()
+        is_default = not (FOR_JSON.get() or FROM_PYTHON.get()) and root == Path(".lakebase").resolve()
     words = LOCAL if is_short() else "lakebase-operator local"
     return Commands(words, directory=str(root or ""), is_default_directory=is_default)

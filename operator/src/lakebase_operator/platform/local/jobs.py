@@ -137,7 +137,9 @@ class Jobs:
         try:
             return self._settings.engine.bin_dir(major) or find_postgres(major)
         except NotReady as error:
-            raise ProgramFailed(f"{error}; a variable counts after `down` and `up`") from error
+            raise ProgramFailed(
+                f"{error}; a variable counts after `{self._directory.command('down')}` and {self._directory.up}"
+            ) from error
 
     async def _make_scratch(self, job: Job) -> None:
         await job.clear_scratch()

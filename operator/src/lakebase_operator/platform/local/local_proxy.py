@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from lakebase_operator.api.proxy import WAKING, Route, Target
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform.local.files import publish, read_as, write_durably
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.local.waking import wait_for, waking
@@ -116,6 +117,7 @@ class LocalProxy(Proxy):
         ports: dict[Port, int],
         kind: str = "lakebase",
         *,
+        command: Commands,
         refusal: Callable[[], str] = lambda: "",
     ) -> None:
         """cluster and kind: what messages call the database, as in `branch pr-1`.
@@ -125,6 +127,7 @@ class LocalProxy(Proxy):
         self._changed = asyncio.Event()
         super().__init__(f"{kind} {cluster}", Offer, _WAIT_SECONDS, self._changed.set)
         self._files = files
+        self._command = command
         self._refusal = refusal
         self._host = host
         self._ports = ports
@@ -154,12 +157,12 @@ class LocalProxy(Proxy):
         targets = self._targets.of(port)
         is_fenced = self._targets.is_fenced and port is Port.READ_WRITE
         if (is_fenced or not targets) and (refusal := self._refusal()):
-            return f"{self._title} {refusal}"
+            return f"{self._title} {self._command.fill(refusal)}"
         if is_fenced:
-            return f"{self._title} is fenced: `lakebase fence --release` ends that"
+            return f"{self._title} is fenced: `{self._command('fence --release')}` ends that"
         if targets and not any(target.socket and Path(target.socket).parent.exists() for target in targets):
             names = ", ".join(target.member for target in targets)
-            return f"{names} of {self._title} is of an earlier release: `lakebase down`, then `lakebase up`"
+            return f"{names} of {self._title} is of an earlier release: " + self._command.fill("`{down}`, then `{up}`")
         return super().reason(port)
 
     def _reload_targets(self) -> None:

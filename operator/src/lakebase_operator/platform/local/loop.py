@@ -94,7 +94,8 @@ class Operator:
             start_http_server(metrics, loopback, self._registry)
         if self._has_ui:
             with naming(ui, UI):
-                history, statements = history_for_page(self._page_servers), statements_for_page(self._primary)
+                history = history_for_page(self._page_servers, lambda name: self._directory_of(name).command.anywhere)
+                statements = statements_for_page(self._primary)
                 state = partial(self._document, asyncio.get_running_loop())
                 serve(ui, {"state": state, "history": history, "statements": statements}, loopback)
         branches = asyncio.ensure_future(self._branches.run())
@@ -129,7 +130,7 @@ class Operator:
         snapshots = [rounds.snapshot for rounds in (self._rounds, *self._branches.rounds)]
         by_name = {snapshot.observed.name: snapshot for snapshot in snapshots if snapshot is not None}
         own = snapshots[0].observed.name if snapshots[0] is not None else ""
-        name, now_ms = chosen if chosen in by_name else own, time.time_ns() // 1_000_000
+        name, now_ms = chosen or own, time.time_ns() // 1_000_000
         rounds = self._rounds_of("" if name == own else name)
         if rounds is not None and name in by_name and now_ms - by_name[name].observed.now_ms > _PAGE_AGE_MS_MAX:
             loop.call_soon_threadsafe(rounds.wake)

@@ -77,6 +77,7 @@ class Observer:
         certificates, due = self._site.authority.seen(roles)
         return replace(
             polled,
+            command=self._directory.command.anywhere,
             members=self._members(roles, due),
             certificates=replace(certificates, clients=self._site.client_certificates.seen()),
             jobs={} if branch else self._jobs.seen(),

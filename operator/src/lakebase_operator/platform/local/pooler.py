@@ -30,14 +30,14 @@ def pooler_port(directory: Directory, *, read_only: bool = False) -> int:
     """Returns the port for the pooler's clients. Raises: NotReady if no such pooler is declared."""
     if directory.branch:
         raise NotReady("a branch has no pooler: leave out --pooler")
-    declared = read_manifest(directory)
+    declared, apply = read_manifest(directory), directory.command("up -f FILE")
     if declared.spec.pooler is None:
         raise NotReady(
-            "this lakebase has no pooler: add `pooler: {}` to the spec of its manifest, and run `up -f FILE`"
+            f"this lakebase has no pooler: add `pooler: {{}}` to the spec of its manifest, and run `{apply}`"
         )
     name = naming.pooler(declared.metadata.name, 0)
     if not read_only:
         return directory.ports.member(name, Role.POOLER)[Port.POSTGRES]
     if not declared.spec.has_read_pooler:
-        raise NotReady("the pooler has no port for reads: set spec.pooler.readOnly to true, and run `up -f FILE`")
+        raise NotReady(f"the pooler has no port for reads: set spec.pooler.readOnly to true, and run `{apply}`")
     return directory.ports.choose([f"{name} {Port.READ_ONLY.value}"])[0]

@@ -12,14 +12,14 @@ _log = logging.getLogger("lakebase.local_proxy")
 
 
 def standby_refusal(store: Store) -> str:
-    """Returns the words that follow the lakebase's name; empty if no standby is the reason, or the status is unreadable."""
+    """Returns the words that follow the lakebase's name, for `Commands.fill`; empty if no standby is known to be the reason."""
     try:
         status = store.read().status
     except (StoreDamaged, OSError) as error:
         _log.error("%s", error)
         return ""
     if status.get("phase") == "Standby":
-        return "is a standby: connect to its source, or take over with `lakebase promote`"
+        return "is a standby: connect to its source, or take over with `{promote}`"
     stream = status.get("stream")
     fields = cast("dict[str, object]", stream) if isinstance(stream, dict) else {}
     if fields.get("sealedBy"):

@@ -84,7 +84,7 @@ def read_primary(directory: Directory) -> str:
 
 def asleep(directory: Directory) -> NotReady:
     """Returns the error of a command that is about a compute, while the lakebase has none."""
-    return NotReady(f"there is no compute during sleep: `{directory.command('psql')} -c ''` starts one")
+    return NotReady(f"there is no compute during sleep: `{directory.command('psql', '-c', '')}` starts one")
 
 
 def read_request(directory: Directory) -> Request | None:

@@ -27,8 +27,7 @@ def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connect
     if is_migrated(connection, database.name):
         # Its owner and its connection limit keep users out of half a copy, and its schema has to stay that of the other side.
         raise psycopg.Error(
-            "it has a migration, which this entry could break: the entry is applied when that has ended, by `migrate finish` or "
-            "`migrate abort`"
+            "it has a migration, which this entry could break: the entry is applied when that is finished or aborted"
         )
     if database.ensure is Ensure.ABSENT:
         # Its owner may have made it a template, which PostgreSQL refuses to drop.

@@ -86,7 +86,7 @@ def _remove_expired(target: Target, person: Person) -> None:
             target.branches.delete(name, ANSWER_SECONDS)
             person.remark(f"deleted the expired branch {name} of an earlier drill")
         elif found is not None:
-            deletion = f"{target.command('branch delete')} {name}"
+            deletion = target.command("branch delete", name)
             person.remark(
                 "another drill is running, or was killed. Its branch will expire automatically; "
                 f"if that drill is not running, you can delete the branch now with `{deletion}`"

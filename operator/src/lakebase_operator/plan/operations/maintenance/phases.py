@@ -185,7 +185,7 @@ def _turn(draft: Draft, *, wants_turn: bool) -> str:
     """What a new engine image waits for while the window is open."""
     fleet = draft.observed.fleet
     if not fleet.stopped_by:
-        unwell = "all members to be healthy. If that image is the cure, `restart --now` applies it"
+        unwell = f"all members to be healthy. If that image is the cure, `{draft.command('restart --now')}` applies it"
         return "its turn among the operator's lakebases" if wants_turn else unwell
     namespace, _, name = fleet.stopped_by.partition("/")
     return (

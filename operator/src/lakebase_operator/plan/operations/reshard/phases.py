@@ -142,7 +142,7 @@ def _consider(draft: Draft, log: Log) -> None:
     elif count != (declared.shards or 1):
         text = (
             f"spec.pageServers.shards was {declared.shards or 1} before the operator could change page servers, so there stay "
-            f"{count}: write another number, or use the command `reshard`"
+            f"{count}: write another number, or run `{draft.command('reshard', declared.shards or 1)}`"
         )
         proposal = Proposal(ReshardCause.DECLARED, (), text)
     else:

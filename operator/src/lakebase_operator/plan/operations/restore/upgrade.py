@@ -106,7 +106,8 @@ def major_conditions(draft: Draft, _log: Log) -> list[Condition]:
     declared, present = draft.spec.postgres.major_version, draft.stored.postgres_major
     if draft.kind is not Kind.MAIN or draft.is_bootstrapping or draft.stored.restore or declared == present:
         return []
-    advice = f"write {present}" + (f", or run `upgrade --to {declared}`" if declared > present else "")
+    upgrade = draft.command("upgrade", "--to", declared)
+    advice = f"write {present}" + (f", or run `{upgrade}`" if declared > present else "")
     text = f"PostgreSQL {present} runs, and spec.postgres.majorVersion is {declared}: {advice}"
     return [Condition.of("MajorAsDeclared", False, "OtherMajor", text)]
 

@@ -41,7 +41,7 @@ def notice_seal(draft: Draft, _log: Log) -> None:
         elif request := pending_request(draft, RequestKind.REVIVE):
             _begin_revival(draft, stored.stream, request)
         elif request := pending_request(draft, *(kind for kind in RequestKind if kind not in _READING)):
-            refuse(draft, request, stored.sealed_text)
+            refuse(draft, request, stored.sealed_text(draft.command))
             # This ends the plan: later recipes would advise to release the fence.
             draft.grant(last_request=request.id)
     elif report is not None and report.sealed_by:
@@ -49,7 +49,9 @@ def notice_seal(draft: Draft, _log: Log) -> None:
         sealed = StreamStatus(url=url, sealed_by=report.sealed_by, max_loss_ms=report.max_loss_ms)
         has_ended = stored.handover is not None and stored.handover.phase is HandoverPhase.ENDED
         draft.grant(stream=sealed.but(cancelled=report.handover, has_handed_over=has_ended))
-        draft.event("StreamSealed", sealed_text(report.sealed_by, has_handed_over=has_ended), warning=True)
+        draft.event(
+            "StreamSealed", sealed_text(draft.command, report.sealed_by, has_handed_over=has_ended), warning=True
+        )
     elif request := pending_request(draft, RequestKind.REVIVE):
         refuse(draft, request, "this lakebase has seen no seal in its stream")
 

@@ -63,7 +63,7 @@ def _judge(draft: Draft, state: StandbyStatus) -> tuple[str, str]:
     if state.other_standby and not state.seal:
         return "OtherStandbyPromoted", other_standby_text(state.other_standby)
     if reach.obstacle or reach.missing:
-        return "TakeoverBlocked", reach.obstacle or reach.missing_text
+        return "TakeoverBlocked", reach.obstacle or reach.missing_text(draft.command)
     if state.unstarted_standby and not state.seal:
         return "SealUnconfirmed", f"the standby {state.unstarted_standby} has sealed the stream, but has not started"
     if state.verification_problem:

@@ -44,9 +44,9 @@ def _streaming(draft: Draft, log: Log) -> list[Condition]:
         )
         return [Condition.of(STREAMING, False, "SealedButPaused", text)]
     if stored.sealed_by:
-        return [Condition.of(STREAMING, False, "StreamSealed", stored.sealed_text)]
+        return [Condition.of(STREAMING, False, "StreamSealed", stored.sealed_text(draft.command))]
     if stored.handover is not None:
-        return [Condition.of(STREAMING, False, "HandingOver", HANDED_OVER)]
+        return [Condition.of(STREAMING, False, "HandingOver", draft.command.fill(HANDED_OVER))]
     if stream_store(draft.spec) is None:
         return []
     known = next((it for it in stored.conditions if it.type == STREAMING), None)
@@ -95,7 +95,7 @@ def _judge(draft: Draft) -> tuple[str, str]:
 
 def _judge_report(draft: Draft, report: ShipperReport) -> tuple[str, str]:
     if report.sealed_by:
-        return "StreamSealed", sealed_text(report.sealed_by)
+        return "StreamSealed", sealed_text(draft.command, report.sealed_by)
     # Without a writer, safekeepers may have WAL that never gets committed, so the shipper cannot vouch for a later time.
     has_all = draft.stored.is_fenced and report.lag_bytes == 0 and not report.trouble
     if not has_all and (report.lag_ms is None or report.lag_ms > LAG_MS_MAX):

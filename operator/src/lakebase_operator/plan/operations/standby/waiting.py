@@ -207,7 +207,7 @@ def _reach(message: str) -> StreamReach:
     if others:
         raise ValueError(
             "several lakebases stream to that URL: put the source's UUID in spec.standby.of. "
-            "`lakebase backup list --from URL` shows the UUIDs, and up to when each stream has all commits"
+            "`lakebase engine backup list --from URL` shows the UUIDs, and up to when each stream has all commits"
         )
     try:
         found = _Stream.model_validate_json(first.removeprefix('"stream":'))
