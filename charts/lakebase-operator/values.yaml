@@ -22,7 +22,7 @@ imageVolumes:
 
 rollouts:
   # How many lakebases may restart for a new `images.engine` at a time. A failed rollout then stops the others. 0: all at once.
-  atOnce: 0
+  atOnce: 1
 
 # Namespaces whose lakebases the operator manages; empty: all. With a list, the operator has rights only in those namespaces, and
 # both the namespaces and the CRDs must exist beforehand. A lakebase must not have two operators, so with an empty list, install

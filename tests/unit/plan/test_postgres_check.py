@@ -6,7 +6,6 @@ import pytest
 
 from control_plane.scenes import acts, cluster, conditions, ended, look, ready, silent, with_compute, with_status
 from lakebase_operator.api.status import Condition
-from lakebase_operator.plan.core.postgres_check import NO_ROOM_MS_MAX
 from lakebase_operator.plan.model import EnsureMember, Observed, Plan
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeRole, PostgresCheck
@@ -14,6 +13,7 @@ from lakebase_operator.plan.reports import ComputeRole, PostgresCheck
 WHY = "PostgreSQL 17.99 has failed the check: it wrote a record of an unknown kind"
 SPARES = {"replicas": 0, "spares": 2}
 ALONE = {"replicas": 0}
+LONG_MS = 120_000
 
 
 def started(decided: Plan) -> list[str]:
@@ -105,27 +105,18 @@ def with_silent_trial(machine: str, problem: str, silent_ms: int) -> Observed:
     return replace(observed, members={**observed.members, "demo-1": pending})
 
 
-@pytest.mark.parametrize(
-    ("machine", "problem", "silent_ms", "restarts"),
-    [
-        ("", "Unschedulable", NO_ROOM_MS_MAX - 1, False),
-        ("", "Unschedulable", NO_ROOM_MS_MAX, True),
-        ("node-1", "ErrImagePull", NO_ROOM_MS_MAX, False),
-        ("", "", NO_ROOM_MS_MAX, False),
-    ],
-)
-def test_trial_without_a_node_does_not_hold_the_rollout_for_ever(
-    machine: str, problem: str, silent_ms: int, restarts: bool
-) -> None:
-    """A replica that lacks its image, or crashes and is made again, shows what would become of the primary."""
-    decided = plan(cluster(compute=ALONE), with_silent_trial(machine, problem, silent_ms))
+@pytest.mark.parametrize(("machine", "problem"), [("", "Unschedulable"), ("node-1", "ErrImagePull"), ("", "")])
+def test_primary_never_restarts_with_an_image_that_nothing_has_tried(machine: str, problem: str) -> None:
+    """Regression: it did so when the replica had found no node for two minutes."""
+    decided = plan(cluster(compute=ALONE), with_silent_trial(machine, problem, LONG_MS))
 
-    assert ("demo-0" in started(decided)) == restarts
+    assert "demo-0" not in started(decided)
+    assert ("delete the pod demo-0" in str(decided)) == (not machine)
 
 
 def test_failed_trial_counts_after_its_compute_is_lost() -> None:
-    """The next trial may find no node, and the primary would then restart with an image that is known to fail."""
-    observed = with_silent_trial("", "Unschedulable", NO_ROOM_MS_MAX)
+    """The next trial may find no node, and the status would then no longer say that the image has failed."""
+    observed = with_silent_trial("", "Unschedulable", LONG_MS)
     failed = Condition.of("PostgresChecked", False, "CheckFailed", WHY)
 
     decided = plan(cluster(compute=ALONE), with_status(observed, conditions=(failed,)))

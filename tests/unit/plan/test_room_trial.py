@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from control_plane.scenes import acts, cluster, conditions, look, ready, silent, with_compute, with_status
-from lakebase_operator.plan.core.postgres_check import NO_ROOM_MS_MAX
 from lakebase_operator.plan.model import EnsureMember, Observed, ObservedResize, Plan, ResizeMember, ResizeState, Stored
 from lakebase_operator.plan.planner import plan
 
@@ -32,7 +31,7 @@ def on_trial() -> Observed:
 
 def without_node(observed: Observed) -> Observed:
     """The same observation, but the replica has never had a node."""
-    pending = silent(observed, "demo-1", NO_ROOM_MS_MAX)
+    pending = silent(observed, "demo-1", 120_000)
     return changed(pending, "demo-1", machine="", running_ms=1, start_problem=NO_DISK)
 
 

@@ -54,12 +54,7 @@ from lakebase_operator.plan.core.computes import (
 )
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.max_loss import holds_for_removed_limit, obeyed_limit_ms
-from lakebase_operator.plan.core.postgres_check import (
-    has_postgres_to_lose,
-    is_trial_without_room,
-    needs_trial,
-    open_check,
-)
+from lakebase_operator.plan.core.postgres_check import has_postgres_to_lose, needs_trial, open_check
 from lakebase_operator.plan.core.promotion_candidates import (
     candidates,
     has_recent_candidate,
@@ -421,7 +416,7 @@ def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
 def _trial_advice(draft: Draft, awaited: str) -> str:
     """What a person can do if `awaited` tries the only compute's next pod, and has no node; otherwise empty."""
     member, primary = draft.observed.members.get(awaited), draft.stored.primary
-    is_trial = is_trying_room(draft) and grant_of(draft, awaited) is not None
+    is_trial = (is_trying_room(draft) or needs_trial(draft)) and grant_of(draft, awaited) is not None
     if not is_trial or (member is not None and member.machine):
         return ""
     return (
@@ -489,7 +484,6 @@ def first_unhealthy(draft: Draft, log: Log) -> str:
     for grant in sorted(stored.computes, key=lambda grant: grant.name == stored.primary):
         report = draft.compute(grant.name)
         waits = grant.name in stored.spares and is_spare(draft, grant.name)
-        waits = waits or is_trial_without_room(draft, grant.name)
         if not (waits or is_replica(report) or is_primary(report, stored.term)):
             return grant.name
     return ""

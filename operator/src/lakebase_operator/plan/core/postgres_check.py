@@ -7,13 +7,8 @@ of them until the check has passed somewhere else, and lets none fall asleep.
 from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.reporter import Reporter
-from lakebase_operator.plan.core.room_trial import needs_other_room
 from lakebase_operator.plan.reports import ComputeReport, PostgresCheck
 
-NO_ROOM_MS_MAX = 120_000
-"""If the replica that is to try another image has no node for this long, the only compute restarts without that trial,
-provided that its next pod fits in its place.
-"""
 _WORST_FIRST = (PostgresCheck.FAILED, PostgresCheck.RUNNING, PostgresCheck.SKIPPED, PostgresCheck.PASSED)
 
 
@@ -44,16 +39,6 @@ def needs_trial(draft: Draft) -> bool:
     primary = draft.observed.members.get(draft.stored.primary)
     is_alone = draft.spec.compute.count == 1 and not draft.spec.postgres.allow_untested_minor
     return is_alone and primary is not None and primary.has_other_image
-
-
-def is_trial_without_room(draft: Draft, name: str) -> bool:
-    """Whether this compute was added for a trial, and has got no node. A quota must not hold up an update for ever."""
-    member, last = draft.observed.members.get(name), draft.observed.computes.get(name)
-    if name == draft.stored.primary or member is None or last is None or needs_other_room(draft):
-        return False
-    # A pod that crashes is without a node, too, each time that it is made again. So the platform must have given a reason.
-    has_no_room = not member.machine and bool(member.start_problem or draft.start_refusal(name))
-    return needs_trial(draft) and has_no_room and last.silent_ms >= NO_ROOM_MS_MAX and not _stored_failure(draft)
 
 
 def failure(draft: Draft) -> str:
