@@ -5,7 +5,7 @@ import base64
 import os
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import pytest
 
@@ -139,6 +139,17 @@ def test_removal_job_gets_only_the_lakebases_credentials_and_identity() -> None:
 
     assert container["args"] == ["--object-storage", "s3://bucket", "--cluster", IDENTITY]
     assert container["envFrom"] == [{"secretRef": {"name": "keys"}}]
+
+
+def test_removal_is_repeated_until_it_is_done() -> None:
+    """Regression: the Job gave up after an hour without the bucket, and the objects stayed.
+
+    Kubernetes fails a Job only at its `backoffLimit` or its deadline, and restarts a container in its pod with `OnFailure`.
+    """
+    spec: Any = look({NOTE: note()})[f"{JOBS}/{NAME}"]["spec"]
+
+    assert (spec["backoffLimit"], spec.get("activeDeadlineSeconds")) == (2**31 - 1, None)
+    assert spec["template"]["spec"]["restartPolicy"] == "OnFailure"
 
 
 def test_objects_are_kept_when_retain_was_set_just_before_the_deletion() -> None:

@@ -22,10 +22,10 @@ from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.templates import Defaults
 
 REMOVAL = "removal"
-_ATTEMPTS_MAX = 10
-"""With the pauses between attempts, which grow to ten minutes, the Job tries for about an hour."""
+_ATTEMPTS_MAX = 2**31 - 1
+"""The most that Kubernetes takes. Nothing else remembers the objects, so the Job must not give up while the bucket is away."""
 _DAY_SECONDS = 86_400
-"""The deadline of the Job, and how long a finished Job is kept."""
+"""How long a finished Job is kept."""
 
 
 @dataclass(frozen=True)
@@ -81,8 +81,9 @@ def removal_job(owner: Owner, remains: Remains, defaults: Defaults, known: Mappi
         "args": ["--object-storage", remains.storage.url, "--cluster", remains.identity],
     }
     spec: Object = {
-        # Each attempt gets a new pod, so the logs of failed attempts can be read afterwards.
         **job_spec(container, remains.resources, place(remains.place), defaults),
+        # The kubelet repeats it in one pod, with pauses of up to five minutes. Failed pods would pile up.
+        "restartPolicy": "OnFailure",
         # The removal is safe to kill at any moment, and must not delay the deletion of a namespace.
         "terminationGracePeriodSeconds": 1,
     }
@@ -94,7 +95,6 @@ def removal_job(owner: Owner, remains: Remains, defaults: Defaults, known: Mappi
     pod = merged({"metadata": {"labels": meta["labels"]}, "spec": spec}, mesh_opt_outs(remains.place))
     job: Object = {
         "backoffLimit": _ATTEMPTS_MAX,
-        "activeDeadlineSeconds": _DAY_SECONDS,
         "ttlSecondsAfterFinished": _DAY_SECONDS,
         "template": with_object_storage(pod, storage, given),
     }
