@@ -15,7 +15,7 @@ from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pod_requests import at_stored_size
-from lakebase_operator.platform.kubernetes.pod_room import with_less
+from lakebase_operator.platform.kubernetes.pod_room import with_less, without_preemption
 from lakebase_operator.platform.kubernetes.pod_status import is_abandoned_stateless, made_for, node_of, process_of
 from lakebase_operator.platform.kubernetes.resize import is_as_declared
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata, status_of
@@ -144,6 +144,8 @@ class MemberApplier:
         used = await self._parts.image_volumes.template(self._writer, self._nodes, manifest, used)
         document = pod(manifest, self._owner, used, quick_ends, (avoided, self._nodes.zone_of(avoided)))
         document = self._parts.former_pods.noted(at_stored_size(document, manifest, used), manifest, declared)
+        if step.is_trial:
+            document = without_preemption(document, self._objects.of("Pod", self._owner.namespace, self._owner.key))
         # If the old pod still exists, nothing is created, and the next plan repeats the step.
         if await self._writer.create(document):
             self._abandoned_nodes.pop(name, None)

@@ -1,23 +1,28 @@
 """What a compute's pod needs of a node: whether its next pod needs more, and whether it could do with less disk."""
 
 import re
+from collections.abc import Iterable
+from copy import deepcopy
 from dataclasses import replace
 from datetime import datetime
 from fractions import Fraction
-from typing import cast
+from typing import Any, cast
 
+from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.quantities import parse_quantity
-from lakebase_operator.platform.kubernetes.pod_status import container_of, why_unscheduled
+from lakebase_operator.platform.kubernetes.pod_status import container_of, node_of, why_unscheduled
 from lakebase_operator.platform.kubernetes.resize import differs_at_most_in_resources
+from lakebase_operator.platform.kubernetes.watch_cache import labels
 from lakebase_operator.resources.disk_budgets import disk_budgets
 from lakebase_operator.resources.kubernetes.meta import Object
-from lakebase_operator.resources.kubernetes.overlay import compute_container
+from lakebase_operator.resources.kubernetes.overlay import compute_container, priority_class
 from lakebase_operator.resources.kubernetes.pod import resources
 from lakebase_operator.resources.kubernetes.quota import disk_limit
 from lakebase_operator.resources.kubernetes.templates import Template
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.roles import ROLES
+from lakebase_operator.resources.site import Role
 
 _DISK = "ephemeral-storage"
 _TAG = re.compile(r":[^:/]*$")
@@ -39,6 +44,28 @@ def needs_other_room(pod: Object, declared: Template, spec: ClusterSpec, now: da
     next_container: Object = {"resources": resources(declared.resources)}
     wanted = _quantities(next_container, "limits") | _quantities(next_container, "requests")
     return any(present.get(name, 0) < amount for name, amount in wanted.items()) or _needs_more_disk(pod, spec)
+
+
+def without_preemption(trial: Object, pods: Iterable[Object]) -> Object:
+    """Keeps a pod that tries another priority class off the nodes of the lakebase's computes, which it could preempt there.
+
+    Its class decides its `preemptionPolicy`. Safekeepers and page servers have got the class before it.
+    """
+    name = priority_class(trial)
+    computes = (it for it in pods if labels(it).get(naming.LABEL_ROLE) == Role.COMPUTE)
+    nodes = sorted({node_of(it) for it in computes if priority_class(it) != name} - {""})
+    if not name or not nodes:
+        return trial
+    trial = deepcopy(trial)
+    required = cast("dict[str, Any]", trial["spec"])
+    for key in ("affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution"):
+        required = required.setdefault(key, {})
+    # A node must meet one of the terms, and all of that term's requirements. A requirement on a field takes one value.
+    for term in required.setdefault("nodeSelectorTerms", [{}]):
+        term.setdefault("matchFields", []).extend(
+            {"key": "metadata.name", "operator": "NotIn", "values": [node]} for node in nodes
+        )
+    return trial
 
 
 def lacks_node_disk(pod: Object, declared: Template, now: datetime) -> bool:

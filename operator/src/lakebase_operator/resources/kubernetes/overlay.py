@@ -50,6 +50,12 @@ def sets_memory(patch: Mapping[str, object]) -> bool:
     return "memory" in resources or "hugepages-" in resources
 
 
+def priority_class(pod: Mapping[str, object]) -> str:
+    """Returns the priority class of a pod or of an overlay, which may be malformed; empty if there is none."""
+    spec = pod.get("spec")
+    return str(cast("Object", spec).get("priorityClassName") or "") if isinstance(spec, dict) else ""
+
+
 def compute_container(pod: Mapping[str, object]) -> Object:
     """Returns the compute's container in a pod or in an overlay, which may be malformed; empty if there is none."""
     spec = pod.get("spec")

@@ -14,7 +14,7 @@ from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import shortest
 from lakebase_operator.resources.kubernetes.object_storage import started_with
-from lakebase_operator.resources.kubernetes.overlay import with_shortest_quantities
+from lakebase_operator.resources.kubernetes.overlay import merged, priority_class, with_shortest_quantities
 from lakebase_operator.resources.member_manifest import digest
 
 USER = 10001
@@ -114,14 +114,14 @@ class Template:
 
 def safekeeper(spec: ClusterSpec, defaults: Defaults) -> Template:
     """Returns the template of the safekeepers."""
-    declared, overlay, store = spec.safekeepers, spec.overlay.safekeepers, spec.object_storage
+    declared, overlay, store = spec.safekeepers, _ranked(spec.overlay.safekeepers, spec), spec.object_storage
     image = defaults.engine_image
     return Template(image, declared.resources, declared.storage, defaults, overlay, started_with(store), store)
 
 
 def page_server(spec: ClusterSpec, defaults: Defaults) -> Template:
     """Returns the template of the page servers."""
-    declared, overlay, store = spec.page_servers, spec.overlay.page_servers, spec.object_storage
+    declared, overlay, store = spec.page_servers, _ranked(spec.overlay.page_servers, spec), spec.object_storage
     image = defaults.engine_image
     if not declared.cache_on_node:
         return Template(image, declared.resources, declared.cache, defaults, overlay, started_with(store), store)
@@ -165,6 +165,16 @@ def mirror(spec: ClusterSpec, defaults: Defaults) -> Template:
     without_io_uring, overlay = replace(defaults, seccomp_profile=""), spec.overlay.lakehouse
     return Template(
         image, lake.resources, scratch, without_io_uring, overlay, read_once, lake.to, catalog_secret=secret
+    )
+
+
+def _ranked(overlay: Mapping[str, object], spec: ClusterSpec) -> Mapping[str, object]:
+    """Adds the computes' priority class, unless the overlay has one. A compute or a job must not preempt its own storage."""
+    name = priority_class(spec.overlay.compute)
+    return (
+        merged(dict(overlay), {"spec": {"priorityClassName": name}})
+        if name and not priority_class(overlay)
+        else overlay
     )
 
 
