@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from typing import Any, cast
 
 import pytest
@@ -10,6 +11,7 @@ from lakebase_operator.api.status import Identity, ShardGrant
 from lakebase_operator.plan.model import EnsureMember, ObservedMember, Result
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.pod import NODES
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server
@@ -99,6 +101,32 @@ def test_former_pod_comes_back_and_stays_until_a_restart_is_asked_for(store: Api
 
             member.declare(**HUGE)
             assert ((await member.start("+restart")).former_pod, member.requests["memory"]) == ("", "900Gi")
+
+    asyncio.run(whole())
+
+
+@pytest.mark.long
+def test_declared_pod_is_tried_once_more_when_a_node_has_joined_late(store: ApiInMemory) -> None:
+    """Regression: an autoscaler takes four minutes, the pod was taken back after two, and the new node stayed empty."""
+
+    async def whole() -> None:
+        async with scene(store) as operator:
+            member = Storage(store, operator, "pageServers")
+            member.declare(**SMALL)
+            await member.start()
+            member.declare(**HUGE)
+            reasons = []
+            for name in ("late", "another"):
+                assert (await member.start(unplaced=FULL)).gives_way
+                assert (await member.start()).former_pod == FULL
+                created = (datetime.now(UTC) + timedelta(minutes=4)).isoformat()
+                meta = {"name": name, "labels": NODES, "creationTimestamp": created}
+                ready = {"conditions": [{"type": "Ready", "status": "True"}]}
+                store.objects[f"/api/v1/nodes/{name}"] = {"kind": "Node", "metadata": meta, "status": ready}
+                operator.nodes._next_list_at = 0
+                await operator.nodes.refresh()
+                reasons.append((await operator.observed()).members["demo-ps-0"].former_pod)
+            assert reasons == ["", FULL]
 
     asyncio.run(whole())
 

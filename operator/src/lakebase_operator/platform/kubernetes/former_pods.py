@@ -9,8 +9,9 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from lakebase_operator import naming
-from lakebase_operator.platform.kubernetes.pod_status import why_no_node_fits
-from lakebase_operator.platform.kubernetes.watch_cache import annotations
+from lakebase_operator.platform.kubernetes.nodes import Nodes
+from lakebase_operator.platform.kubernetes.pod_status import since, why_no_node_fits
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.templates import Template, without_cache_request
@@ -18,6 +19,8 @@ from lakebase_operator.resources.member_manifest import Manifest, digest
 from lakebase_operator.resources.site import Role
 
 _NO_DISK = "Insufficient ephemeral-storage"
+_LATE_NODE_SECONDS = 900.0
+"""How long after a pod's creation a new node may be the one that was ordered for it: Cluster Autoscaler's own limit."""
 
 
 @dataclass(frozen=True)
@@ -29,6 +32,8 @@ class _Attempt:
     """That of the `restart` which it was part of. Another one tries the pod again."""
     why: str
     """The scheduler's words; empty if the former pod has found no node either, so that the declared one has the next turn."""
+    made_at: str = ""
+    """When the pod was created, while a new node is a reason to try again. That costs a restart, so it happens once."""
 
 
 class FormerPods:
@@ -39,6 +44,8 @@ class FormerPods:
         self._accepted = accepted
         # The next operator reads these from the annotations of former pods.
         self._failed: dict[Role, _Attempt] = {}
+        # The last change of each role that was tried again for a new node.
+        self._repeated: dict[Role, str] = {}
 
     def observe(self, role: Role, pod: Object, declared: Template, now: datetime) -> tuple[str, bool]:
         """Returns `ObservedMember.former_pod` and `gives_way`."""
@@ -50,7 +57,8 @@ class FormerPods:
         attempt = _Attempt(change, _mark(notes.get(naming.ANNOTATION_REVISION, "")), why if noted == change else "")
         if declared.is_noted_as(made_from):
             gives_way = bool(waits) and self._former(role, declared, waits).digest != declared.digest
-            self._failed |= {role: replace(attempt, why=waits)} if gives_way else {}
+            made_at = "" if self._repeated.get(role) == change else str(metadata(pod)["creationTimestamp"])
+            self._failed |= {role: replace(attempt, why=waits, made_at=made_at)} if gives_way else {}
             return "", gives_way
         if attempt.why and waits:
             self._failed[role] = replace(attempt, why="")
@@ -60,6 +68,14 @@ class FormerPods:
         why = self._why(role, declared, "")
         # A pod that differs in more, such as its image, restarts as usual, and then has the former template.
         return why if why and self._former(role, declared, why).is_noted_as(made_from) else "", False
+
+    def try_new_node(self, role: Role, declared: Template, nodes: Nodes, now: datetime) -> None:
+        """Gives the declared pod another turn if a node has joined too late for it. Call it for a former pod that runs."""
+        failed = self._failed.get(role)
+        if failed is None or not failed.made_at or since(failed.made_at, now) > _LATE_NODE_SECONDS:
+            return
+        if nodes.has_joined_since(failed.made_at, declared.overlay):
+            self._failed[role], self._repeated[role] = replace(failed, why="", made_at=""), failed.change
 
     def forget(self, role: Role) -> None:
         """Notes that all members of a role have a node for the declared pod."""

@@ -90,6 +90,10 @@ class Nodes:
         found = [it for it in (self._all or {}).values() if admits(replace(it, is_open=True), patch)]
         return bool(found) and all(it.mounts_images for it in found)
 
+    def has_joined_since(self, time: str, patch: Mapping[str, object]) -> bool:
+        """Returns whether a node that takes pods with this overlay was created after a time that the API server wrote."""
+        return any(it.created > time and admits(it, patch) for it in (self._all or {}).values())
+
     def is_down(self, name: str) -> bool:
         """Returns whether the last poll found the node not ready, and includes the node in the next polls.
 

@@ -181,6 +181,8 @@ class Observer:
             process = await self._evictions.explained(process)
         former_pod, gives_way = "", False
         if role in CLAIM_ROLES and pod is not None:
+            if node_of(pod) and naming.ANNOTATION_UNPLACED in annotations(pod):
+                self._parts.former_pods.try_new_node(role, declared, self._nodes, now)
             former_pod, gives_way = self._parts.former_pods.observe(role, pod, declared, now)
         disk = process.uid if role is Role.COMPUTE and process is not None and process.running else ""
         if claim is not None and "deletionTimestamp" not in metadata(claim) and not is_left_over(claim, self._owner):

@@ -27,6 +27,8 @@ class Node:
     """The node is ready, and not cordoned."""
     mounts_images: bool = False
     """Its kubelet and its runtime are new enough for image volumes."""
+    created: str = ""
+    """Its `creationTimestamp`. Those of one API server compare as text."""
 
     @property
     def zone(self) -> str:
@@ -43,7 +45,8 @@ def node_from(document: Object) -> Node:
     labels = cast("dict[str, str]", _part(meta, "labels"))
     versions = _part(document, "status", "nodeInfo")
     mounts_images = all(_is_new_enough(str(versions.get(it))) for it in ("kubeletVersion", "containerRuntimeVersion"))
-    return Node(str(meta["name"]), labels, taints, is_ready and not spec.get("unschedulable"), mounts_images)
+    is_open = is_ready and not spec.get("unschedulable")
+    return Node(str(meta["name"]), labels, taints, is_open, mounts_images, str(meta.get("creationTimestamp", "")))
 
 
 def _is_new_enough(version: str) -> bool:
