@@ -35,6 +35,7 @@ LABEL org.opencontainers.image.title="Lakebase engine" \
 # Debian's packages would make a database, and a certificate, whose key everybody who has the image would know. LLVM, for compiling
 # long queries (jit), is two fifths of it all: PostgreSQL goes without, as in all our tests. Its packages stay registered, so that
 # apt can add extensions in images made from this one.
+# CloudNativePG's images of extensions lack the libraries of its own base image: PostGIS needs GnuTLS and the four after it.
 # A cluster may choose a user ID that has no name in this image. `initdb` needs a name: libnss-wrapper provides one.
 # A database that comes along names its locale, as a rule that of PostgreSQL's official image: without it no server starts on its
 # postgresql.conf. Others can be made in images of this one (docs/guides/extensions.md).
@@ -46,6 +47,7 @@ RUN export SOURCE_DATE_EPOCH=0 \
  && apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates libnss-wrapper locales postgresql-17 \
       postgresql-17-cron postgresql-17-pgaudit postgresql-17-pgvector \
+      libgnutls30t64 libidn2-0 libp11-kit0 libtasn1-6 libunistring5 \
  && localedef -c -i en_US -f UTF-8 en_US.UTF-8 \
  && groupadd --gid 10001 lakebase \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin lakebase \

@@ -13,9 +13,11 @@ from unittest.mock import patch
 import psycopg
 import pytest
 
+from lakebase_operator.platform.local import debian_archive
 from lakebase_operator.platform.local.added_extensions import VARIABLE, AddedExtensions, MergeFailed, merge
 from lakebase_operator.platform.local.engine import NotReady, find_engine
 from lakebase_operator.platform.local.extension_fetch import check_loading
+from lakebase_operator.resources.kubernetes.extensions import LOAD_CHECK
 from lakebase_testing.admin import figure
 from lakebase_testing.documents import commands
 from lakebase_testing.environment import TESTED_MAJOR, environment, fetched_extensions, scratch
@@ -134,6 +136,30 @@ def test_running_server_gets_and_loses_an_extension_with_libraries_of_its_own(ex
         server.stop()
     assert (into / "bin/postgres").stat().st_ino == program.st_ino
     assert (into / "bin/postgres").read_bytes() == (environment().postgres_bin / "postgres").read_bytes()
+
+
+def test_pod_refuses_an_extension_whose_library_cannot_be_loaded(extension: Path) -> None:
+    """Regression: the pod started, and the error came with the first query of the extension's data."""
+    image, into = scratch("image") / "answer", scratch("merged")
+    shutil.copytree(extension, image)
+    command = ["sh", "-ceu", f'{LOAD_CHECK}\ncheck_loading "$@"', "sh", into, image]
+    merged(into, image)
+    subprocess.run(command, check=True)
+
+    (image / "system/libinner.so").unlink()
+    merged(into, image)
+    refused = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert refused.returncode == 1
+    assert "answer cannot be loaded in this image of PostgreSQL: libinner.so => not found - name" in refused.stderr
+
+
+def test_keyring_that_is_too_old_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: users of Ubuntu 22.04 got only apt's words about an unsigned repository."""
+    monkeypatch.setattr(debian_archive, "_KEYRING", Path("/usr/share/keyrings/debian-archive-removed-keys.gpg"))
+
+    with pytest.raises(NotReady, match="is too old for this release of Debian: download"):
+        debian_archive.DebianArchive(tmp_path, 17).update()
 
 
 def test_wrong_directories_are_refused_before_anything_is_written(extension: Path, tmp_path: Path) -> None:

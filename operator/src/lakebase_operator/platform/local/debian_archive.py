@@ -16,6 +16,10 @@ from lakebase_operator.platform.local.engine import NotReady
 
 SUITES = {17: "trixie", 18: "forky"}
 _KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+_OLD_KEYRING = (
+    f"{_KEYRING} is too old for this release of Debian: download the package debian-archive-keyring from "
+    "https://packages.debian.org/stable/debian-archive-keyring, and install it with `sudo dpkg --install`"
+)
 _MIRROR = "http://deb.debian.org/debian"
 _HOOKS = ("Pre-Invoke", "Post-Invoke", "Post-Invoke-Success")
 _LISTS_SECONDS = 24 * 3600
@@ -151,5 +155,7 @@ def _output(command: list[str], what: str, directory: Path | None = None) -> str
     if result.returncode != 0:
         lines = result.stderr.strip().splitlines()
         errors = [line[3:] for line in lines if line.startswith("E: ")] or lines[-1:]
-        raise NotReady(f"{what} failed: {'; '.join(errors[:3])}")
+        # gpgv and sqv say it differently.
+        advice = f". {_OLD_KEYRING}" if re.search("NO_PUBKEY|Missing key", result.stderr) else ""
+        raise NotReady(f"{what} failed: {'; '.join(errors[:3]).removesuffix('.')}{advice}")
     return result.stdout

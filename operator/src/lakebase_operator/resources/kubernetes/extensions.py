@@ -56,6 +56,17 @@ if ! lakebase engine add-extensions --help >/dev/null; then
     "build spec.postgres.image again from the new engine image" >&2
   exit 1
 fi"""
+# Takes the merged PostgreSQL and an image. PostgreSQL's own loader lists what the image's libraries need, and runs nothing.
+LOAD_CHECK = """
+check_loading() (
+  cd "$1/lib"
+  libraries=$(for file in "$2"/lib/*.so; do [ ! -e "$file" ] || printf './%s ' "${file##*/}"; done)
+  if missing=$(LD_TRACE_LOADED_OBJECTS=1 LD_PRELOAD=$libraries "$1/bin/postgres" 2>&1 | grep -m 1 'not found'); then
+    echo "the extension ${2##*/} cannot be loaded in this image of PostgreSQL:" $missing \\
+      "- name another image in spec.postgres.extensionImages" >&2
+    exit 1
+  fi
+)"""
 # The kubelet counts the copies towards the limit that the agent divides among cache, WAL and temporary files.
 _LOWER_SHARE = f"""
 read -r taken <{_SIZE}
@@ -160,7 +171,7 @@ def has_image_volumes(pod: Object) -> bool:
 
 
 def _merge(images: References, majors: list[int], *, mounts_images: bool) -> str:
-    lines = [_CHECK]
+    lines = [_CHECK, LOAD_CHECK]
     for major in majors:
         command = [
             "lakebase",
@@ -175,6 +186,9 @@ def _merge(images: References, majors: list[int], *, mounts_images: bool) -> str
         # PostgreSQL follows the link to its program, and looks for extensions beside that.
         links = f"{_MERGED}/links/{major}"
         lines += [shlex.join(command), f"mkdir -p {links}", f"ln -sf {_MERGED}/{major}/bin/* {links}"]
+        lines += [
+            shlex.join(["check_loading", f"{_MERGED}/{major}", f"{_IMAGES}/{major}/{it}"]) for it in images[major]
+        ]
     copies = _MERGED if mounts_images else f"{_MERGED} {_IMAGES}"
     return "\n".join([*lines, f"du -sc -B1 {copies} | tail -n 1 | cut -f 1 >{_SIZE}"])
 
