@@ -113,19 +113,49 @@ spec:
                     additionalProperties:
                       type: string
                     description: PostgreSQL settings; write each value as a string. Changing a setting that needs a restart restarts
-                      the computes one by one. `synchronous_standby_names` and the settings that Lakebase fixes, such as `fsync`, are
-                      refused.
+                      the computes one by one. `synchronous_standby_names` is refused, and so is another value for a setting that Lakebase
+                      fixes, such as `fsync`.
                     maxProperties: 200
                     type: object
                     x-kubernetes-validations:
                     - message: 'a setting that Lakebase makes itself: leave it out (`kubectl lakebase render -f FILE` names it)'
-                      rule: self.all(name, !(name in ['archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode',
-                        'config_file', 'data_directory', 'external_pid_file', 'file_copy_method', 'fsync', 'full_page_writes', 'hba_file',
-                        'hot_standby', 'ident_file', 'io_method', 'listen_addresses', 'port', 'primary_conninfo', 'primary_slot_name',
-                        'recovery_end_command', 'recovery_prefetch', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive',
-                        'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid',
-                        'restart_after_crash', 'restore_command', 'summarize_wal', 'unix_socket_directories', 'wal_init_zero', 'wal_segment_size',
-                        'wal_sync_method']))
+                      rule: self.all(name, !(name in ['archive_cleanup_command', 'archive_command', 'archive_library', 'config_file',
+                        'data_directory', 'external_pid_file', 'hba_file', 'ident_file', 'listen_addresses', 'port', 'primary_conninfo',
+                        'primary_slot_name', 'recovery_end_command', 'recovery_target', 'recovery_target_inclusive', 'recovery_target_lsn',
+                        'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'restore_command',
+                        'unix_socket_directories', 'wal_segment_size']))
+                    - message: 'fsync is a setting that Lakebase makes itself: leave it out, or write on'
+                      rule: '!(''fsync'' in self) || self[''fsync''] in [''1'', ''ON'', ''On'', ''TRUE'', ''True'', ''YES'', ''Yes'',
+                        ''on'', ''true'', ''yes'']'
+                    - message: 'full_page_writes is a setting that Lakebase makes itself: leave it out, or write off'
+                      rule: '!(''full_page_writes'' in self) || self[''full_page_writes''] in [''0'', ''FALSE'', ''False'', ''NO'',
+                        ''No'', ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
+                    - message: 'wal_sync_method is a setting that Lakebase makes itself: leave it out, or write fdatasync'
+                      rule: '!(''wal_sync_method'' in self) || self[''wal_sync_method''] in [''FDATASYNC'', ''Fdatasync'', ''fdatasync'']'
+                    - message: 'restart_after_crash is a setting that Lakebase makes itself: leave it out, or write off'
+                      rule: '!(''restart_after_crash'' in self) || self[''restart_after_crash''] in [''0'', ''FALSE'', ''False'', ''NO'',
+                        ''No'', ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
+                    - message: 'wal_init_zero is a setting that Lakebase makes itself: leave it out, or write off'
+                      rule: '!(''wal_init_zero'' in self) || self[''wal_init_zero''] in [''0'', ''FALSE'', ''False'', ''NO'', ''No'',
+                        ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
+                    - message: 'archive_mode is a setting that Lakebase makes itself: leave it out, or write off'
+                      rule: '!(''archive_mode'' in self) || self[''archive_mode''] in [''0'', ''FALSE'', ''False'', ''NO'', ''No'',
+                        ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
+                    - message: 'summarize_wal is a setting that Lakebase makes itself: leave it out, or write off'
+                      rule: '!(''summarize_wal'' in self) || self[''summarize_wal''] in [''0'', ''FALSE'', ''False'', ''NO'', ''No'',
+                        ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
+                    - message: 'recovery_prefetch is a setting that Lakebase makes itself: leave it out, or write try'
+                      rule: '!(''recovery_prefetch'' in self) || self[''recovery_prefetch''] in [''TRY'', ''Try'', ''try'']'
+                    - message: 'hot_standby is a setting that Lakebase makes itself: leave it out, or write on'
+                      rule: '!(''hot_standby'' in self) || self[''hot_standby''] in [''1'', ''ON'', ''On'', ''TRUE'', ''True'', ''YES'',
+                        ''Yes'', ''on'', ''true'', ''yes'']'
+                    - message: 'recovery_target_action is a setting that Lakebase makes itself: leave it out, or write promote'
+                      rule: '!(''recovery_target_action'' in self) || self[''recovery_target_action''] in [''PROMOTE'', ''Promote'',
+                        ''promote'']'
+                    - message: 'io_method is a setting that Lakebase makes itself: leave it out, or write sync'
+                      rule: '!(''io_method'' in self) || self[''io_method''] in [''SYNC'', ''Sync'', ''sync'']'
+                    - message: 'file_copy_method is a setting that Lakebase makes itself: leave it out, or write copy'
+                      rule: '!(''file_copy_method'' in self) || self[''file_copy_method''] in [''COPY'', ''Copy'', ''copy'']'
                     - message: 'wal_level must be replica or logical: the log is what everything is made of'
                       rule: '!(''wal_level'' in self) || self[''wal_level''] != ''minimal'''
                     - message: 'synchronous_standby_names: leave it out, the safekeepers are the synchronous copies'

@@ -130,6 +130,29 @@ def test_declared_rules_of_access_come_before_the_general_one_and_after_the_oper
     assert compute_of().files["pg_ident.conf"] == "lakebase postgres postgres\n"
 
 
+@pytest.mark.parametrize(
+    ("declared", "expected"),
+    [
+        (["0.0.0.0/0 reject", "all md5"], ["0.0.0.0/0 reject", "::/0 reject", "all md5"]),
+        (["0.0.0.0 0.0.0.0 pam"], ["0.0.0.0 0.0.0.0 pam", "::/0 reject"]),
+        (["0.0.0.0/0 reject", "fd00::/8 md5"], ["0.0.0.0/0 reject", "fd00::/8 md5", "::/0 reject"]),
+        (["0.0.0.0/0 trust", "10.0.0.0/8 reject"], ["0.0.0.0/0 trust", "10.0.0.0/8 reject"]),
+    ],
+)
+def test_a_rule_that_restricts_all_of_ipv4_keeps_ipv6_clients_out(declared: list[str], expected: list[str]) -> None:
+    """Regression: they passed the rule, and a password admitted them. The user's own rules for IPv6 still count."""
+    text = compute_of(postgres={"hba": [f"host reports ana {it}" for it in declared]}).files["pg_hba.conf"]
+
+    assert [line.removeprefix("host reports ana ") for line in text.splitlines() if " ana " in line] == expected
+
+
+def test_a_setting_with_its_fixed_value_is_accepted_and_changes_nothing() -> None:
+    """Manifests of other operators have such lines. The agent would refuse them."""
+    parameters = {"fsync": "on", "Archive_Mode": "off", "full_page_writes": "False", "io_method": "sync"}
+
+    assert compute_of(postgres={"parameters": parameters}) == compute_of(postgres={"parameters": {}})
+
+
 @pytest.mark.parametrize("size_gib", [1, 2, 8])
 def test_a_writer_is_slowed_and_makes_checkpoints_before_the_safekeepers_disks_are_full(size_gib: int) -> None:
     """Disks of 2 GiB were once full long before the engine's own limits of 4 GiB each."""

@@ -32,6 +32,8 @@ A no-break space, as copied from web pages, is an ordinary character for Postgre
 _OPTION = re.compile(r'(?:"[^"]*"|[^,"])+')
 """One option of a comma-separated list."""
 _ANY_HOST = frozenset({"all", "samehost", "samenet"})
+_ALL_OF_IPV4 = re.compile(r"[0-9.]+(/0+| 0\.0\.0\.0)")
+_PASSWORD_AT_MOST = ("trust", "password", "md5", "scram-sha-256")
 
 
 def fields_of(line: str) -> list[str]:
@@ -59,6 +61,25 @@ def for_major(line: str, major: int) -> str:
         return line
     fields = fields_of(line)
     return " ".join([*fields[: method_at(fields)], "reject"])
+
+
+def with_ipv6(lines: Sequence[str]) -> list[str]:
+    """Returns the lines, with one that rejects IPv6 clients for each that demands more than a password of all IPv4 clients.
+
+    IPv6 clients would otherwise pass such a line. The user's own lines for IPv6 networks come first, and can admit them.
+    """
+    last_own = max((at for at, line in enumerate(lines) if ":" in _address(fields_of(line))), default=0)
+    result: list[str] = []
+    rejecting: list[str] = []
+    for at, line in enumerate(lines):
+        fields = fields_of(line)
+        if _ALL_OF_IPV4.fullmatch(_address(fields)) and " ".join(fields[method_at(fields) :]) not in _PASSWORD_AT_MOST:
+            rejecting.append(" ".join([*fields[:3], "::/0", "reject"]))
+        result.append(line)
+        if at >= last_own:
+            result += rejecting
+            rejecting.clear()
+    return result
 
 
 def check_oauth(line: str, major: int, libraries: str) -> str:
@@ -108,6 +129,11 @@ def check_hba(line: str) -> str:
         return f"{line!r}: {rest[method]} is for {only} lines only"
     problems = (_check_option(kind, rest[method], option) for option in _options(rest[method + 1 :]))
     return next((f"{line!r}: {problem}" for problem in problems if problem), "")
+
+
+def _address(fields: Sequence[str]) -> str:
+    """Returns a line's address with its mask; empty if it has none."""
+    return " ".join(fields[3 : method_at(fields)])
 
 
 def _options(fields: Sequence[str]) -> list[str]:

@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 from pydantic.config import JsonDict
 
-_ON, _OFF = ("on", "true", "yes", "1"), ("off", "false", "no", "0")
+from lakebase_operator.api.parameters import OFF, ON, in_usual_cases
+
 _NO_TIME = ("0", "0ms", "0s", "0min")
 _OWN_FILES = "the operator issues the certificates; see services.hostnames and certificateAuthority"
 _OWN_SLOTS = "logical slots survive a failover without it"
@@ -22,12 +23,12 @@ class _Override(NamedTuple):
 
     @property
     def accepted(self) -> list[str]:
-        """`harmless` in the usual cases of letters. The API server rates a rule that ignores case as expensive."""
-        return sorted({it for value in self.harmless for it in (value, value.upper(), value.title())})
+        """`harmless` for a rule of the API server."""
+        return in_usual_cases(self.harmless)
 
 
 BY_TLS: Mapping[str, _Override] = {
-    "ssl": _Override("TLS is always offered", _ON),
+    "ssl": _Override("TLS is always offered", ON),
     "ssl_ca_file": _Override(_OWN_FILES, ("/etc/lakebase-tls/ca.crt",)),
     "ssl_cert_file": _Override(_OWN_FILES, ("/etc/lakebase-tls/tls.crt",)),
     "ssl_key_file": _Override(_OWN_FILES, ("/etc/lakebase-tls/tls.key",)),
@@ -35,7 +36,7 @@ BY_TLS: Mapping[str, _Override] = {
 """Replaced on Kubernetes, and on one machine if the manifest has hostnames or client certificates."""
 BY_AGENT: Mapping[str, _Override] = {
     "recovery_min_apply_delay": _Override("a failover would wait for the delay; use the history", _NO_TIME),
-    "sync_replication_slots": _Override(_OWN_SLOTS, _OFF),
+    "sync_replication_slots": _Override(_OWN_SLOTS, OFF),
     "synchronized_standby_slots": _Override(_OWN_SLOTS, ("",)),
 }
 """`arguments` in `compute-postgres/src/settings.rs` replaces these."""
@@ -64,7 +65,7 @@ def partly_overridden(parameters: Mapping[str, str], *, has_replicas: bool, has_
     declared = {name.lower(): value.strip().lower() for name, value in parameters.items()}
     names = [name for name in ON_REPLICAS if has_replicas and name in declared]
     found = [f"{name} has no effect on replicas, nor on a primary that was one" for name in names]
-    if not has_checksums and declared.get("wal_log_hints") in _OFF:
+    if not has_checksums and declared.get("wal_log_hints") in OFF:
         found.append("wal_log_hints stays on unless the database has data checksums")
     return found
 

@@ -20,7 +20,10 @@ _TYPOGRAPHIC_QUOTES = re.compile(r"[\u201c-\u201e\u2018-\u201a].*[\u201c\u201d\u
 """A value in typographic quotation marks, as copied from a document. YAML would keep them as part of the value."""
 
 REFUSED = frozenset({*FIXED_SETTINGS, *OWNED_SETTINGS})
-"""Settings that a user may not set to any value."""
+"""Settings that the agent takes from nobody."""
+ON, OFF = ("on", "true", "yes", "1"), ("off", "false", "no", "0")
+FIXED_SPELLINGS = {name: {"on": ON, "off": OFF}.get(value, (value,)) for name, (value, _) in FIXED_SETTINGS.items()}
+"""For each fixed setting, the usual spellings of its value."""
 
 _READ_AT_START = {
     "autovacuum_freeze_max_age",
@@ -99,6 +102,16 @@ def needs_restart(name: str) -> bool:
     # `ssl*`: a running server survives an unreadable certificate, but its next start fails. Names with a dot: only the
     # extension knows whether it can reload its setting.
     return lower in _READ_AT_START or lower in _RISKY or lower.startswith("ssl") or "." in lower
+
+
+def has_fixed_value(name: str, value: str) -> bool:
+    """Whether the setting only repeats what is in force anyway."""
+    return value.lower() in FIXED_SPELLINGS.get(name.lower(), ())
+
+
+def in_usual_cases(values: tuple[str, ...]) -> list[str]:
+    """Returns the values in the usual cases of letters. The API server rates a rule that ignores case as expensive."""
+    return sorted({it for value in values for it in (value, value.upper(), value.title())})
 
 
 def check_parameter(name: str, value: str) -> str:

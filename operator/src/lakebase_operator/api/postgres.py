@@ -17,7 +17,14 @@ from lakebase_operator.api.hba import check_hba, check_oauth, is_oauth
 from lakebase_operator.api.majors import Major
 from lakebase_operator.api.model import ACCEPTED, Model, rules
 from lakebase_operator.api.overridden_settings import rules_against_adding
-from lakebase_operator.api.parameters import REFUSED, check_parameter, check_together
+from lakebase_operator.api.parameters import (
+    FIXED_SPELLINGS,
+    REFUSED,
+    check_parameter,
+    check_together,
+    has_fixed_value,
+    in_usual_cases,
+)
 from lakebase_operator.api.postgres_metrics import PostgresMetrics
 
 PARAMETERS_MAX = 200
@@ -35,6 +42,7 @@ def _text(value: object) -> object:
 
 
 def _check_parameters(value: dict[str, str], info: ValidationInfo) -> dict[str, str]:
+    value = {name: setting for name, setting in value.items() if not has_fixed_value(name, setting)}
     problems = [problem for name, setting in value.items() if (problem := check_parameter(name, setting))]
     problems += [problem] if (problem := check_together(value)) else []
     if problems and info.context != ACCEPTED:
@@ -48,8 +56,15 @@ Parameters = Annotated[
         max_length=PARAMETERS_MAX,
         json_schema_extra=rules(
             (
-                f"self.all(name, !(name in {sorted(REFUSED)}))",
+                f"self.all(name, !(name in {sorted(REFUSED.difference(FIXED_SPELLINGS))}))",
                 "a setting that Lakebase makes itself: leave it out (`kubectl lakebase render -f FILE` names it)",
+            ),
+            *(
+                (
+                    f"!('{name}' in self) || self['{name}'] in {in_usual_cases(values)}",
+                    f"{name} is a setting that Lakebase makes itself: leave it out, or write {values[0]}",
+                )
+                for name, values in FIXED_SPELLINGS.items()
             ),
             (
                 "!('wal_level' in self) || self['wal_level'] != 'minimal'",
@@ -88,7 +103,7 @@ class Postgres(Model):
     """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
     parameters: Parameters = Field(default_factory=dict)
     """PostgreSQL settings; write each value as a string. Changing a setting that needs a restart restarts the computes one by
-    one. `synchronous_standby_names` and the settings that Lakebase fixes, such as `fsync`, are refused.
+    one. `synchronous_standby_names` is refused, and so is another value for a setting that Lakebase fixes, such as `fsync`.
     """
     metrics: PostgresMetrics | None = Field(default=None, exclude_if=lambda value: value is None)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.extension_needs import NEEDS
-from lakebase_operator.api.hba import for_major
+from lakebase_operator.api.hba import for_major, with_ipv6
 from lakebase_operator.api.pgbouncer_hba import pooler_line
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
 from lakebase_operator.api.roles import Ensure
@@ -58,7 +58,7 @@ def hba(
         *_own_logins(site, loaded or {}),
     ]
     for_users = [
-        *(for_major(line, major) for line in postgres.hba),
+        *(for_major(line, major) for line in with_ipv6(postgres.hba)),
         "local all all scram-sha-256",
         *superuser,
         *(f"host all all {network} scram-sha-256" for network in everywhere),
@@ -77,7 +77,7 @@ def pooler_hba(cluster: Declared, site: Site) -> str:
         f"host {CONSOLE} all all reject",
         *(f"host all,replication {role} all reject" for role in (CONSOLE, POOLER_ROLE, site.operator_role) if role),
         *pooler_lines(cluster.spec.certified_roles),
-        *filter(None, map(pooler_line, postgres.hba)),
+        *filter(None, map(pooler_line, with_ipv6(postgres.hba))),
         *(() if postgres.superuser_access else ("host all postgres all reject",)),
         "host all all all scram-sha-256",
     ]
