@@ -18,7 +18,7 @@ from lakebase_testing.undoing import stored
 
 CUSTOMERS = 5
 # `tasks`, `comments`, `badges` and `notes` lack the customer's column. `users` and `projects` refer to each other.
-# `plans` is shared.
+# `plans` is shared. All customers use the same IDs in `invoices` and `seats`.
 SCHEMA = f"""
 SET ROLE app;
 CREATE TABLE plans (code text PRIMARY KEY, price int);
@@ -40,6 +40,9 @@ CREATE TABLE events_0 PARTITION OF events FOR VALUES IN (0); CREATE TABLE events
 CREATE TABLE notes (
   id int PRIMARY KEY, event int, day int, FOREIGN KEY (event, day) REFERENCES events ON DELETE CASCADE ON UPDATE CASCADE);
 CREATE INDEX ON notes (event, day);
+CREATE TABLE invoices (tenant_id int, id int, amount int, PRIMARY KEY (tenant_id, id));
+CREATE TABLE seats (LIKE invoices INCLUDING ALL) PARTITION BY LIST (tenant_id);
+{"".join(f"CREATE TABLE seats_{n} PARTITION OF seats FOR VALUES IN ({n});" for n in range(1, CUSTOMERS + 1))}
 CREATE TABLE audit (tenant_id int, line text);
 CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql
   AS 'BEGIN INSERT INTO public.audit VALUES (NEW.tenant_id, ''joined''); RETURN NULL; END';
@@ -59,6 +62,7 @@ PLANTED_BUGS = {
     "rows are not matched by their keys": ("k.places = 'chosen'", "false"),
     "unchanged rows without a key are doubled": ("s.key[2]::tid", "NULL::tid"),
     "rows of other customers are not noticed": ("f.place = ", "false AND f.place = "),
+    "a row that has moved under its key is lost": ("SELECT unnest('{", "SELECT NULL::tid FROM unnest('{"),
     "children of a moved row go back": ("pg_temp.shared WHERE round = 0", "pg_temp.shared WHERE false"),
 }
 """A part of the revert's statements, and what replaces it."""
@@ -177,6 +181,22 @@ def _tangles(ours: int, other: int) -> list[Tangle]:
             "projects",
             "other rows refer to it by users_favorite_fkey",
         ),
+        Tangle(
+            f"INSERT INTO audit VALUES ({ours}, 'given')",
+            f"UPDATE audit SET tenant_id = {other} WHERE line = 'given'",
+            "audit",
+            "it has moved from or to another customer",
+        ),
+        *(
+            Tangle(
+                f"INSERT INTO {table} VALUES ({source}, {row}, 0)",
+                f"UPDATE {table} SET tenant_id = {goal} WHERE id = {row}; UPDATE {table} SET id = id - 10 WHERE id = {row}",
+                part,
+                "it has moved from or to another customer",
+            )
+            for table, part in (("invoices", "invoices"), ("seats", f"seats_{ours}"))
+            for row, source, goal in ((-1, ours, other), (-2, other, ours))
+        ),
     ]
 
 
@@ -190,6 +210,7 @@ def _statements(random: Random, customer: int, first_id: int, days: int) -> Iter
 
     while True:
         word, day = random.randrange(10**9), random.randrange(days)
+        numbered = random.choice(["invoices", "seats"])
         inserts = [
             f"INSERT INTO users VALUES ({(user := next(ids))}, {customer}, '{user}@example.org', {own('projects')}, 0); "
             f"INSERT INTO badges VALUES ({user})",
@@ -199,6 +220,7 @@ def _statements(random: Random, customer: int, first_id: int, days: int) -> Iter
             f"INSERT INTO comments SELECT id, 'same' FROM {own('tasks')} t, generate_series(1, 2)",
             f"INSERT INTO events VALUES ({next(ids)}, {days - 1}, {customer}, '[{word}]')",
             f"INSERT INTO notes SELECT {next(ids)}, id, day FROM {own('events', 'id, day')} e",
+            f"INSERT INTO {numbered} VALUES ({customer}, {word % 6}, {word}) ON CONFLICT DO NOTHING",
         ]
         changes = [
             f"UPDATE tenants SET name = 'N{word}', plan = '{random.choice(['free', 'paid'])}' WHERE id = {customer}",
@@ -206,6 +228,8 @@ def _statements(random: Random, customer: int, first_id: int, days: int) -> Iter
             f"UPDATE tasks SET title = 'U{word}', assignee = {own('users')} WHERE id = {own('tasks')}",
             f"UPDATE comments SET body = 'C{word}' WHERE task = {own('tasks')}",
             f"UPDATE events SET day = {day} WHERE id = {own('events')}",
+            f"DELETE FROM {numbered} WHERE (tenant_id, id) = ({customer}, {day}); "
+            f"UPDATE {numbered} SET id = {day} WHERE (tenant_id, id) = ({customer}, {word % 6})",
             *(
                 f"DELETE FROM {it} WHERE id = {own(it)}"
                 for it in random.sample(["users", "projects", "tasks", "events"], 1)

@@ -20,8 +20,10 @@ from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.customer_rows import CustomerRows
 from lakebase_operator.cli.verbs.undo.customer_scope import Prober, Schema, Scope, find_scope, read_schema
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
+from lakebase_operator.cli.verbs.undo.lineage import Lineage
 from lakebase_operator.cli.verbs.undo.logins import owners_session, read_owners, readers_session, reserve_branch
 from lakebase_operator.cli.verbs.undo.mistakes import excepted_tables
+from lakebase_operator.cli.verbs.undo.moves import Moves
 from lakebase_operator.cli.verbs.undo.outcome import Outcome, outcome_text
 from lakebase_operator.cli.verbs.undo.past import past_branches, typed_moment
 from lakebase_operator.cli.verbs.undo.records import Records
@@ -111,7 +113,8 @@ def take_back_customer(target: Target, person: Person, customer: Customer, choic
         then = open_moment(stack, stack.enter_context(branches[0].primary_shell()), database, PAST)
         present, side = (target, target.name) if choices.applies else (branches[1], PAST)
         now = open_moment(stack, stack.enter_context(present.primary_shell()), database, side)
-        return take_back_between(person, effect, moment, then, now, customer, choices)
+        moves = Moves(Lineage(person, target, "" if choices.applies else present.name), branches[0].name)
+        return take_back_between(person, effect, moment, then, now, customer, choices, moves)
 
 
 def open_moment(stack: ExitStack, shell: PrimaryShell, database: str, side: str) -> Moment:
@@ -121,9 +124,19 @@ def open_moment(stack: ExitStack, shell: PrimaryShell, database: str, side: str)
 
 
 def take_back_between(
-    person: Person, effect: Effect, moment: str, then: Moment, now: Moment, customer: Customer, choices: Choices
+    person: Person,
+    effect: Effect,
+    moment: str,
+    then: Moment,
+    now: Moment,
+    customer: Customer,
+    choices: Choices,
+    moves: Moves | None = None,
 ) -> CustomerOutcome:
-    """Makes the customer's rows of `now` equal to those of `then`, a throw-away copy of `moment`. Raises: CommandFailed."""
+    """Makes the customer's rows of `now` equal to those of `then`, a throw-away copy of `moment`. Raises: CommandFailed.
+
+    moves: None for two databases without a common history.
+    """
     digest = hashlib.sha256(repr(customer.conditions).encode()).hexdigest()[:6]
     records = Records(now.superuser, f"recovered_{re.sub('[^0-9a-z]', '', moment.lower())}_{digest}")
     records.claim()
@@ -138,6 +151,8 @@ def take_back_between(
             plan = _load(present, plan, olds, news)
             shared = 0 if customer.takes_shared else _mark_shared(present.live, plan, olds, news)
             _mark_removed_partitions(present.live, plan, olds, now.schema)
+            if moves:
+                shared += moves.mark(present.live, plan, olds, news, takes_shared=customer.takes_shared)
         outcome = CustomerOutcome(
             *(None, now.database, (), tuple(dict.fromkeys(choices.excepted)), ()),
             moment=moment,
@@ -164,7 +179,7 @@ def customer_text(outcome: CustomerOutcome, command: Commands, choices: Choices)
     lines.append(outcome_text(outcome, command, choices, heading=heading, schema=outcome.schema))
     if outcome.shared_rows:
         lines.append(
-            f"Other customers have a part in {outcome.shared_rows:,} of the skipped rows. "
+            f"Other customers may have a part in {outcome.shared_rows:,} of the skipped rows. "
             "To take those back too, add --with-shared."
         )
     return "\n".join(lines)

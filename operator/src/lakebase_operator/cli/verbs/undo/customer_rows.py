@@ -18,11 +18,12 @@ from lakebase_operator.user_messages import CommandFailed
 
 Places = Literal["chosen", "shared"]
 
+MOVED = "it has moved from or to another customer"
+
 _ROUNDS_MAX = 1000
 """Each round follows the foreign keys by one row. With a longer chain, the command refuses."""
 _BY_KEY = -1
 """The round of a row that is chosen only at the other moment. No rows follow from it."""
-_MOVED = "it has moved from or to another customer"
 _TABLES = """
 CREATE TEMP TABLE chosen (relation oid, place tid, round int, why text, PRIMARY KEY (relation, place));
 CREATE INDEX ON pg_temp.chosen (round, relation);
@@ -82,6 +83,24 @@ class CustomerRows:
         if steps.table.oid not in self.schema.tables:
             return Rows(self.session, "SELECT NULL, NULL, NULL, NULL, NULL WHERE false")
         return Rows(self.session, f"SELECT t.*, NULL::tid {self._at('chosen', steps.table.oid, steps.fields)}")
+
+    def places(self, root: int) -> Iterator[tuple[int, str]]:
+        """Yields the file and the place of each chosen row of a table and its partitions."""
+        for part in self.schema.parts[root]:
+            for place in self.session.run(f"SELECT place FROM pg_temp.chosen WHERE relation = {part.oid}"):
+                yield part.file, place
+
+    def deciding_columns(self, root: int) -> set[str]:
+        """Returns the columns that say whose a table's rows are: those of its conditions, or of the keys that it follows."""
+        views = ",".join(
+            f"pg_temp.matching_{number}" for number, it in enumerate(self.scope.matches) if it.root == root
+        )
+        used = self.session.texts(f"""
+            SELECT quote_ident(attname) FROM pg_rewrite r JOIN pg_depend ON (classid, objid) = (r.tableoid, r.oid)
+              JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid)
+            WHERE ev_class = ANY ('{{{views}}}'::regclass[]) AND attrelid = {root} AND attnum > 0
+        """)
+        return {*used, *(name for link in self.scope.links if link.child == root for name in link.child_columns)}
 
     def follow(self, places: Places) -> None:
         """Adds the rows that refer to those of round 0, directly or through others."""
@@ -169,7 +188,7 @@ class CustomerRows:
         root, heads = self.schema.head(oid), self.schema.heads_above(oid)
         if fails := self._fails(oid, "s.relation", "s.place"):
             rows = f"FROM pg_temp.chosen s WHERE s.round = {_BY_KEY} AND s.relation = {oid}"
-            yield root, f"SELECT s.relation, s.place, 0, '{_MOVED}' {rows} AND {fails}"
+            yield root, f"SELECT s.relation, s.place, 0, '{MOVED}' {rows} AND {fails}"
             return
         # Also a key that is not followed, because the other moment lacks it, can show another customer's part.
         for link, key in ((link, key) for link, key in self.schema.keys.items() if link.child in heads):

@@ -1,7 +1,7 @@
 """Follows rows through their updates, by the WAL. Values cannot tell an updated row from a new one that has taken its key.
 
 The WAL names the places at which a transaction has written. Mostly that shows which old version became which new one. Otherwise
-`t_ctid` does, in the pages as they were just before the commit. Knows nothing about tables: see `heirs.py`.
+`t_ctid` does, in the pages as they were just before the commit. Knows nothing about tables: see `heirs.py` and `moves.py`.
 """
 
 import asyncio
@@ -12,6 +12,7 @@ from functools import partial
 from itertools import batched, groupby
 from typing import NamedTuple
 
+from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
@@ -107,14 +108,19 @@ class Lineage:
                     self.person.progress(f"following the rows: {max(0, stretch.begin - after) >> 20:,} MiB of WAL left")
         raise Unreadable("it begins later, where a restore or an upgrade started")
 
+    def start_of(self, branch: str) -> int:
+        """Returns the position at which a branch was made."""
+        return parse_lsn(self._entries()[branch].lsn)
+
+    def _entries(self) -> dict[str, BranchEntry]:
+        return {it.name: it for it in self.target.named(self.target.host_name).read_status().branches if it.lsn}
+
     def _logs(self, flushed: int) -> Iterator[tuple[Target, int]]:
         """Yields the target and its ancestors, each with the position up to which its log has led to the present."""
-        host = self.target.named(self.target.host_name)
-        entries = {it.name: it for it in host.read_status().branches if it.lsn}
-        holder = self.target
+        holder, entries = self.target, self._entries()
         yield holder, parse_lsn(entries[self.copy].lsn) if self.copy else flushed
         while entry := entries.get(holder.name):
-            holder = host.named(entry.parent or host.name)
+            holder = holder.named(entry.parent or holder.host_name)
             yield holder, parse_lsn(entry.lsn)
 
 
