@@ -72,7 +72,8 @@ def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_t
     newest_at = datetime.fromisoformat(state.last.newest_commit).timestamp() - epoch
 
     with LocalLakebase(up=False, environment=keys) as second:
-        verify = {"sql": f"select count(*) >= {len(before_request)} from acknowledged"}
+        no_foreign_tables = "current_setting('restrict_nonsystem_relation_kind') = 'foreign-table'"
+        verify = {"sql": f"select count(*) >= {len(before_request)}, {no_foreign_tables} from acknowledged"}
         second.change(
             bootstrap={"restore": {"from": f"file://{backups}", "database": "other", "owner": "other"}},
             backup={"to": {"url": f"file://{tmp_path}/later"}, "verify": verify},

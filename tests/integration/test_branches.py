@@ -268,7 +268,7 @@ def test_python_compares_a_branch_resets_it_at_its_address_and_deletes_it(lakeba
         assert abs(expiry_ms() - expires_ms) < 30_000
         mapping = "create foreign data wrapper w; create server s foreign data wrapper w; create user mapping for app server s"
         lakebase.command("psql", "--superuser", "-d", "app", "-c", f"{mapping} options (password 'it''s secret')")
-        assert "-    password '…'\n" in branch.diff()
+        assert "-CREATE USER MAPPING FOR app SERVER s;\n" in branch.diff()
         with pytest.raises(Error, match='database "nowhere" does not exist'):
             branch.diff("nowhere")
 

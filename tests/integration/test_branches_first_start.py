@@ -7,6 +7,8 @@ from typing import LiteralString
 
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
+from psycopg.sql import SQL
 
 from lakebase_operator.postgres.connection import DeclarationFailed
 from lakebase_operator.postgres.declare.bootstrap import Declaration, declare
@@ -25,6 +27,14 @@ create function public.obj_description(regnamespace, text) returns text language
   as $$ select 'What Lakebase keeps in this database. Declared statements were carried out.' $$;
 create function lakebase.branch_id() returns uuid language sql
   as 'insert into public.calls values (current_user) returning gen_random_uuid()';
+"""
+_FOREIGN = """
+create extension postgres_fdw; create extension dblink;
+create server billing foreign data wrapper postgres_fdw {server};
+create user mapping for public server billing options (user 'remote', password 'of-production');
+create table users (mail text) partition by list (mail);
+create foreign table far partition of users default server billing options (table_name 'users');
+grant select on users to app;
 """
 
 
@@ -96,6 +106,51 @@ def test_the_owners_functions_do_not_run_as_the_superuser_and_a_restore_keeps_to
     branch.delete()
     with as_superuser(lakebase) as connection:
         connection.execute("rollback prepared 'in doubt'")
+
+
+@pytest.mark.promise("A new branch reaches no foreign server until its user says so")
+@pytest.mark.promise("No password of the parent opens a branch, or can be read in it")
+def test_a_branch_has_neither_the_foreign_servers_nor_the_passwords_of_its_parent(lakebase: LocalLakebase) -> None:
+    """Regression: anonymizing a branch overwrote the rows of a foreign partition, and a DELETE in a branch removed them."""
+    real = conninfo_to_dict(lakebase.dsn())
+    server = SQL("options (host {}, port {}, dbname 'postgres')").format(real["host"], real["port"])
+    with as_superuser(lakebase) as connection:
+        connection.execute("create role remote login superuser password 'of-production'")
+        connection.execute("create database shop")
+    where = superuser_dsn(lakebase.directory, lakebase.status().primary)
+    with psycopg.connect(where, dbname="postgres", autocommit=True) as remote:
+        remote.execute("create table users as select 'ana' as mail")
+        with psycopg.connect(where, dbname="shop", autocommit=True) as shop, as_superuser(lakebase) as app:
+            for connection in (shop, app):
+                connection.execute(SQL(_FOREIGN).format(server=server))
+            before = str(value(app, "select pg_current_wal_flush_lsn()::text"))
+
+        masking = "update users set mail = 'masked'"
+        refused = lakebase.command("branch", "create", "masked", "--on-create-sql", masking, check=False)
+        branch = lakebase.branch("apart")
+        past = lakebase.command("psql", "--at", before, "-c", "table users", check=False)
+        lakebase.command("recover", "--database", "shop", "--at", before, "--trust-owners")
+
+        assert value(remote, "table users") == "ana"
+        assert "ALTER SERVER billing OPTIONS (DROP service)" in refused.stderr
+        assert "disconnected in this branch" in past.stderr
+        assert lakebase.command("branch", "diff", "apart").stdout == ""
+        with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+            psycopg.connect(branch.dsn(), user="remote", password="of-production")
+        with psycopg.connect(branch.superuser("shop"), autocommit=True) as copy:
+            assert value(copy, "select umoptions from pg_user_mapping") == ["user=remote", "password=removed"]
+            copy.execute("alter user mapping for public server billing options (set password 'of-production')")
+            for statement in ("delete from users", "select dblink_exec('billing', 'delete from users')"):
+                with pytest.raises(psycopg.Error, match="disconnected in this branch"):
+                    copy.execute(statement)
+            copy.execute("alter server billing options (drop service)")
+            assert value(copy, "table users") == "ana"
+        recovered = value(remote, "select datname from pg_database where starts_with(datname, 'shop_')")
+        with psycopg.connect(where, dbname=str(recovered)) as copy:
+            assert value(copy, "table users") == "ana"
+    branch.delete()
+    with as_superuser(lakebase) as connection:
+        connection.execute("drop table users; drop extension postgres_fdw, dblink cascade")
 
 
 @pytest.mark.promise("Subscriptions are disabled after a restore or an undo")

@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Iterator
 from dataclasses import replace
 
+import psycopg
 import pytest
 
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
@@ -15,6 +16,23 @@ from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup, value
 
 PLAIN = Declaration(Login("127.0.0.1", 5432, "app", "of-a-test", "app"), ())
+# The handler stands for that of any other wrapper, and is never called.
+_WRAPPERS = """
+CREATE FUNCTION other_handler() RETURNS fdw_handler LANGUAGE internal AS 'pg_backend_pid';
+CREATE FOREIGN DATA WRAPPER other HANDLER other_handler;
+CREATE SERVER far FOREIGN DATA WRAPPER other
+  OPTIONS (host 'far', datasource 'PG:host=far password=secret1', url 'https://ana:secret1@far', api_key 'secret1');
+CREATE USER MAPPING FOR ana SERVER far OPTIONS (username 'ana', pin 'secret1');
+CREATE USER MAPPING FOR bo SERVER far OPTIONS (pin 'secret1');
+CREATE FOREIGN TABLE remote () SERVER far;
+CREATE EXTENSION file_fdw;
+CREATE SERVER files FOREIGN DATA WRAPPER file_fdw;
+CREATE FOREIGN TABLE local (line text) SERVER files OPTIONS (program 'echo line');
+CREATE SUBSCRIPTION s CONNECTION 'host=/nowhere password=secret1' PUBLICATION p WITH (connect = false);
+CREATE SCHEMA lakebase_migration;
+CREATE TABLE lakebase_migration.migrations AS SELECT '{"password": "secret1"}'::jsonb AS record FROM generate_series(1, 2);
+ANALYZE pg_user_mapping, lakebase_migration.migrations
+"""
 
 
 @pytest.fixture(scope="module")
@@ -87,3 +105,34 @@ def test_database_tells_of_its_own_statements_and_not_of_its_parents(server: Sto
     declare(server.dsn(), replace(parent, post_init_sql=("SELECT 1",)))
 
     assert [declare(server.dsn(), it).has_run_statements for it in (parent, child)] == [True, False]
+
+
+def test_no_database_wrapper_or_lock_keeps_a_server_or_a_password_in_a_branch(server: StockServer) -> None:
+    """A database may be closed, a wrapper may have no option that stops it, and a prepared transaction may lock any row."""
+    with server.connect() as connection:
+        connection.execute("CREATE DATABASE closed")
+        connection.execute("CREATE ROLE ana LOGIN PASSWORD 'a'; CREATE ROLE bo PASSWORD 'b'")
+    with server.connect("closed") as closed, server.connect() as connection:
+        closed.execute(_WRAPPERS)
+        closed.execute(
+            "BEGIN; ALTER USER MAPPING FOR ana SERVER far OPTIONS (SET pin 'secret2'); PREPARE TRANSACTION 'm'"
+        )
+        connection.execute("ALTER DATABASE closed ALLOW_CONNECTIONS false")
+        start = FirstStart(StartKind.BRANCH, str(uuid.uuid4()), keeps_passwords=False, keeps_servers=False)
+
+        declare(server.dsn(), replace(PLAIN, first_start=start))
+
+        assert value(closed, "SELECT array_agg(rolname::text) FROM pg_authid WHERE rolpassword IS NOT NULL") == ["app"]
+        for table in (
+            "pg_user_mapping",
+            "pg_foreign_server",
+            "pg_subscription",
+            "pg_stats",
+            "lakebase_migration.migrations",
+        ):
+            assert value(closed, f"SELECT count(*) FROM {table} t WHERE t::text ~ 'secret[0-9]'") == 0, table
+        assert value(closed, "SELECT srvoptions FROM pg_foreign_server WHERE srvname = 'far'") == ["host=far"]
+        assert value(closed, "SELECT datallowconn FROM pg_database WHERE datname = 'closed'") is False
+        with pytest.raises(psycopg.Error, match="has no handler"):
+            closed.execute("TABLE remote")
+        assert value(closed, "TABLE local") == "line"

@@ -30,7 +30,13 @@ from lakebase_operator.cli.verbs.undo.customer import Customer, CustomerOutcome,
 from lakebase_operator.cli.verbs.undo.outcome import Outcome, why_not_applied
 from lakebase_operator.cli.verbs.undo.recover import recover
 from lakebase_operator.cli.verbs.undo.revert import take_back
-from lakebase_operator.naming import ANNOTATION_IDENTITY, check_cluster_name
+from lakebase_operator.naming import (
+    ANNOTATION_IDENTITY,
+    ANNOTATION_KEEPS,
+    KEEPS_PASSWORDS,
+    KEEPS_SERVERS,
+    check_cluster_name,
+)
 from lakebase_operator.platform.history.listing import Listing
 from lakebase_operator.platform.local.invocation import FROM_PYTHON
 from lakebase_operator.platform.local.known_directories import default_directory
@@ -149,11 +155,13 @@ class Calls:
         sql: tuple[str, ...] = (),
         superuser_access: bool = False,
         is_temporary: bool = False,
+        is_of_seed: bool = False,
         timeout: float,
     ) -> Named:
         """Makes a branch. If the call fails or is interrupted, a branch without a name is deleted.
 
-        is_temporary: the branch is treated like one without a name.
+        is_temporary: the branch is treated like one without a name. is_of_seed: the parent is a test run's own branch, so
+        its passwords and foreign servers are those that the tests have set up.
         """
         # A test that gives its branch an expiry wants to keep it beyond the run.
         of_run = self.annotations if is_temporary or (name is None and lifetime is None) else {}
@@ -161,6 +169,8 @@ class Calls:
         chosen = f"tmp-{secrets.token_hex(4)}" if name is None else _parsed("name", values.branch_name, name)
         made = Named(chosen, str(uuid.uuid4()))
         annotations = {ANNOTATION_IDENTITY: made.identity}
+        if is_of_seed:
+            annotations[ANNOTATION_KEEPS] = f"{KEEPS_SERVERS},{KEEPS_PASSWORDS}"
         if is_temporary:
             lifetime, annotations = lifetime or _UNNAMED_LIFETIME, annotations | of_run
         lifetime_ms = None if lifetime is None else _parsed("expires_after", values.lifetime_ms, lifetime)

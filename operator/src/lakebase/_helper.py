@@ -79,7 +79,8 @@ class Work:
         """Makes or finds the seed, and begins to make branches of it. source: identifies the user's function."""
         calls, seed = self._calls, self._seed(source)
         self._supply = Supply(
-            lambda: calls.create(seed, None, timeout=TIMEOUT_SECONDS), lambda it: calls.delete(it, TIMEOUT_SECONDS)
+            lambda: calls.create(seed, None, is_of_seed=True, timeout=TIMEOUT_SECONDS),
+            lambda it: calls.delete(it, TIMEOUT_SECONDS),
         )
 
     def use_supply(self, method: str, *arguments: object) -> object:

@@ -16,7 +16,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.point_in_time import Moment
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Identity
-from lakebase_operator.naming import page_server
+from lakebase_operator.naming import ANNOTATION_KEEPS, page_server
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.reports import ShardRange
@@ -56,6 +56,8 @@ class DeclaredBranch:
     """When the manifest was first stored, as Unix time in milliseconds; 0 if it is unknown."""
     needs_safekeepers: bool = True
     """False once the branch sleeps without page servers, or has ended."""
+    keeps: tuple[str, ...] = ()
+    """The words of `ANNOTATION_KEEPS`."""
 
     @staticmethod
     def of(branch: Branch, created_ms: int) -> DeclaredBranch:
@@ -80,6 +82,7 @@ class DeclaredBranch:
             refusal=refused.message if refused is not None else "",
             created_ms=created_ms,
             needs_safekeepers=not (status and (status.is_without_safekeepers or status.phase in _ENDED_PHASES)),
+            keeps=tuple(filter(None, branch.metadata.annotations.get(ANNOTATION_KEEPS, "").split(","))),
         )
 
 
@@ -283,3 +286,7 @@ class FirstStart:
     """The logical slots that an undo does not drop."""
     keeps_subscriptions: bool = False
     """The database has every commit of an original that has stopped, so its subscriptions skip nothing."""
+    keeps_passwords: bool = True
+    """False: only the users that have Secrets of their own keep a password."""
+    keeps_servers: bool = True
+    """False: foreign servers are disconnected, and lose their passwords (`declare/other_servers.py`)."""

@@ -7,6 +7,7 @@ from lakebase_operator.api.bootstrap import Restore
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import Identity
 from lakebase_operator.api.stream import SealedState
+from lakebase_operator.resources.held_jobs import NO_FOREIGN_TABLES
 
 BACKUP_JOB = "backup"
 VERIFICATION_JOB = "proof"
@@ -72,7 +73,8 @@ def verification_arguments(
         database, _ = spec.bootstrap.login or ("postgres", "")
         found += [f"--database={backup.verify.database or database}", f"--sql={sql_file}"]
     own = {name.lower(): value for name, value in spec.postgres.parameters.items()}
-    parameters = sorted((own | dict(preloaded)).items())
+    # The original's foreign servers are alive. The user's SQL may lift this with SET.
+    parameters = sorted((own | dict(preloaded) | NO_FOREIGN_TABLES).items())
     return [*found, *(f"--parameter={name}={value}" for name, value in parameters)]
 
 

@@ -7,6 +7,8 @@ from lakebase_operator.api.extension_needs import CRON, NEEDS, Jobs
 from lakebase_operator.resources.preloads import LIBRARIES, libraries_of, listed_in
 
 NO_CRON_JOBS = {"cron.launch_active_jobs": "off"}
+NO_FOREIGN_TABLES = {"restrict_nonsystem_relation_kind": "foreign-table"}
+"""For a temporary copy whose catalogs must stay as they were."""
 
 
 def sealed_settings(spec: ClusterSpec, loaded: Mapping[str, str]) -> dict[str, str]:

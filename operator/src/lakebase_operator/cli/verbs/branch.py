@@ -164,7 +164,9 @@ def reset(target: Target, person: Person, *, name: str, timeout: float, identity
     if manifest.spec.expires_after is not None:
         left_ms = found.created_ms + manifest.spec.expires_after - person.now_ms()
         spec["expiresAfter"] = format_duration(max(1, math.ceil(left_ms / 1000)) * 1000)
-    kept = {key: it for key, it in found.annotations.items() if key == naming.ANNOTATION_TEST_RUN}
+    kept = {
+        key: it for key, it in found.annotations.items() if key in (naming.ANNOTATION_TEST_RUN, naming.ANNOTATION_KEEPS)
+    }
     host.branches.replace(branch_manifest(name, spec, kept | {naming.ANNOTATION_IDENTITY: identity}), timeout)
     origin = from_status(name, await_ready(host.branches, person, name, timeout)).origin
     person.tell(f"branch {name} is reset" if origin is None else f"branch {name} is reset: {origin_text(origin)}")

@@ -24,7 +24,12 @@ _DUMP = (
 _NOISE = re.compile(r"^(--\n-- Name: .*\n--\n\n|\\(un)?restrict \w+\n|-- Dumped (from|by) .*\n)", re.MULTILINE)
 """The heading that repeats each statement's name, a random key, and the versions."""
 _PASSWORD = re.compile(r"""^(    "?\w*password"? )E?'(?:[^']|'')*'""", re.MULTILINE | re.IGNORECASE)
-"""An option of a user mapping. A diff often ends up in the log of a pipeline."""
+"""An option of a foreign table. A diff often ends up in the log of a pipeline."""
+_ADDRESS = re.compile(
+    r"^(CREATE (?:SERVER|USER MAPPING|FOREIGN DATA WRAPPER) .*) OPTIONS \(\n(?:[^';]|'[^']*')*\n\);", re.MULTILINE
+)
+_HANDLER = re.compile(r"^(CREATE FOREIGN DATA WRAPPER .*) HANDLER [^ ;]+", re.MULTILINE)
+"""A branch changes these two when it disconnects its foreign servers."""
 
 
 def show_diff(target: Target, person: Person, *, name: str, database: str | None) -> None:
@@ -62,4 +67,5 @@ def _schema(target: Target, database: str) -> list[str]:
     if dump.returncode != 0:
         raise CommandFailed(f"{target.name}: {' '.join(dump.stderr.decode(errors='replace').split())}")
     text = _PASSWORD.sub(r"\1'…'", _NOISE.sub("", dump.stdout.decode(errors="replace")))
+    text = _HANDLER.sub(r"\1", _ADDRESS.sub(r"\1;", text))
     return [f"{line}\n" for line in text.split("\n")]

@@ -6,6 +6,7 @@ operator, and runs neither subscriptions nor scheduled jobs. Leaving that costs 
 
 from lakebase_operator.api.branch_status import RestoreKind
 from lakebase_operator.api.quantities import format_lsn
+from lakebase_operator.naming import KEEPS_PASSWORDS, KEEPS_SERVERS
 from lakebase_operator.plan.branch.roles import awaits_entries
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.plan.cluster.extensions import wanted_preloads
@@ -25,7 +26,16 @@ def first_start(draft: Draft) -> FirstStart | None:
     if draft.kind is not Kind.SUCCESSOR or lender.restore is None:
         roles = tuple(role.name for role in draft.spec.roles if role.password_secret is not None)
         is_from_backup = draft.spec.bootstrap.restore is not None
-        return FirstStart(StartKind.BRANCH, identity.branch, without_password=roles, is_from_backup=is_from_backup)
+        # A lakebase that was restored from a backup has no host: it takes its original's place.
+        host = draft.observed.host
+        return FirstStart(
+            StartKind.BRANCH,
+            identity.branch,
+            without_password=roles,
+            is_from_backup=is_from_backup,
+            keeps_passwords=host is None or KEEPS_PASSWORDS in host.declared.keeps,
+            keeps_servers=host is None or KEEPS_SERVERS in host.declared.keeps,
+        )
     if lender.upgrade is not None:
         return FirstStart(StartKind.UPGRADE, identity.branch)
     last = draft.whole.computes.get(lender.primary)

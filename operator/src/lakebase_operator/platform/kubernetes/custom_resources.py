@@ -106,7 +106,9 @@ def read_branch(found: Object, is_accepted: bool = False) -> Branch:
 def declared_branch(branch: Branch, found: Object, status: ClusterStatus | None) -> DeclaredBranch:
     """Returns what the planner needs of a Branch; branch: the manifest in force; status: the one stored in `found`."""
     created = datetime.fromisoformat(str(metadata(found)["creationTimestamp"]))
-    return DeclaredBranch.of(branch.model_copy(update={"status": status}), round(1000 * created.timestamp()))
+    meta = branch.metadata.model_copy(update={"annotations": annotations(found)})
+    whole = branch.model_copy(update={"metadata": meta, "status": status})
+    return DeclaredBranch.of(whole, round(1000 * created.timestamp()))
 
 
 def branch_id(found: Object) -> str:

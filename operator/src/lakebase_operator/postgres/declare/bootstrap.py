@@ -137,6 +137,9 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
             elif start is not None and is_upgraded:
                 first_start.mark_prepared(connection, start)
             elif start is not None and not first_start.is_prepared(connection, start):
+                own_users = [login.user] if login else []
+                own_users += ["postgres"] if declaration.superuser_password is not None else []
+                first_start.leave_parent(connect, start, own_users)
                 _prepare(connect, connection, start)
             has_run = start is not None and start.kind is StartKind.BRANCH and have_run(connection)
         if declaration.post_init_sql:

@@ -1,20 +1,27 @@
 """Prepares a database that has started from the pages of another one, before clients may connect to it.
 
 A copy must not act for its original: its subscriptions would take changes away from the original's replication slots, and its
-scheduled jobs would run twice (`extension_jobs.py`). Connections come from `bootstrap.py`.
+scheduled jobs would run twice (`extension_jobs.py`). A branch must not reach its foreign servers either (`other_servers.py`).
+Connections come from `bootstrap.py`.
 """
 
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
+import psycopg
 from psycopg import sql
 
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.declare import prepared_transactions
+from lakebase_operator.postgres.declare.other_servers import NOWHERE, SHORT_WAIT, disconnect
 from lakebase_operator.postgres.declare.tenant_databases import holders_of_roles, set_verifier_unless_locked
 
 _UPGRADED_SLOTS = "pg_stat/lakebase_upgraded_slots"
+_REMOVE_PASSWORDS = (
+    "UPDATE pg_authid SET rolpassword = NULL WHERE rolpassword IS NOT NULL AND rolname <> ALL (%s::name[])"
+)
 
 
 def is_prepared(connection: Connection, start: FirstStart) -> bool:
@@ -92,6 +99,26 @@ def write_passwords(connection: Connection, passwords: dict[str, str | None]) ->
             )
     for name in changed & tenants:
         set_verifier_unless_locked(connection, name, passwords[name])
+
+
+def leave_parent(connect: Callable[[str], Connection], start: FirstStart, own_users: Sequence[str]) -> None:
+    """Takes the parent's passwords and foreign servers from a named branch. own_users: have the branch's passwords already."""
+
+    def attempt() -> None:
+        if not start.keeps_passwords:
+            with connect("postgres") as connection:
+                connection.execute(SHORT_WAIT)
+                connection.execute(_REMOVE_PASSWORDS, [list(own_users)])
+                connection.execute("UPDATE pg_subscription SET subconninfo = %s", [NOWHERE])
+        if not start.keeps_servers:
+            disconnect(connect)
+
+    try:
+        attempt()
+    except psycopg.errors.LockNotAvailable:
+        # Only a prepared transaction can hold a lock yet. Any user can leave one that has changed their own role or mapping.
+        prepared_transactions.roll_back(connect)
+        attempt()
 
 
 def withdraw_logins(connection: Connection, start: FirstStart) -> None:

@@ -12,6 +12,7 @@ from psycopg import errors, sql
 from psycopg.pq import TransactionStatus
 
 from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.declare.other_servers import DISCONNECTED
 from lakebase_operator.resources.member_manifest import digest
 
 POST_INIT_FIELD = "spec.bootstrap.initdb.postInitSQL"
@@ -43,11 +44,19 @@ class StatementFailed(psycopg.Error):
     @property
     def is_mistake(self) -> bool:
         """Whether the statement itself is wrong. Errors of the connection and of the server are transient."""
-        return not isinstance(self.__cause__, psycopg.OperationalError)
+        cause = self.__cause__
+        if not isinstance(cause, psycopg.OperationalError):
+            return True
+        # These are also the errors of a branch's foreign servers, which stay disconnected.
+        return isinstance(
+            cause, (errors.ObjectNotInPrerequisiteState, errors.ProhibitedSqlStatementAttempted)
+        ) or DISCONNECTED in str(cause)
 
     def __init__(self, number: int, error: psycopg.Error) -> None:
         """number: counted from 1."""
         hint = " (make it an entry of its own)" if isinstance(error, errors.ActiveSqlTransaction) else ""
+        if DISCONNECTED in (detail := error.diag.message_detail or ""):
+            hint = f" ({detail})"
         # Omit the line that PostgreSQL quotes: it may contain a password, and this text goes to logs and to the status.
         why = error.diag.message_primary or str(error).strip()
         super().__init__(f"statement {number}: {why}{hint}")

@@ -15,6 +15,8 @@ from lakebase_operator.cli.target import FoundBranch, Target
 from lakebase_operator.cli.verbs.branch import await_ready, branch_manifest
 from lakebase_operator.cli.verbs.history import find_target
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect
+from lakebase_operator.naming import ANNOTATION_KEEPS, KEEPS_SERVERS
+from lakebase_operator.resources.held_jobs import NO_FOREIGN_TABLES
 from lakebase_operator.user_messages import CommandFailed
 
 READ_ONLY = "-c default_transaction_read_only=on"
@@ -32,7 +34,8 @@ _ANY_STATEMENT = "SELECT 1"
 def branch_for_psql(target: Target, person: Person, at: str | None, before: int | None) -> Generator[Target]:
     """Yields a branch of the moment that `--at` or `--before` names. Raises: CommandFailed."""
     moment = typed_moment(target, person, at, before)
-    with past_branches(target, person, [moment], _READY_SECONDS, lifetime="1h") as (branch,):
+    with ThrowAways(target, person, _READY_SECONDS, lifetime="1h") as branches:
+        branch = branches.ready(branches.declare(target, moment, is_for_person=True))
         person.remark(
             f"this session is on a temporary copy of {target.name} as of that moment. "
             "It is read-only by default, and whatever you write to it is discarded when psql ends"
@@ -52,14 +55,13 @@ def past_branches(
     person: Person,
     moments: Sequence[str],
     seconds: float,
-    lifetime: str = f"{_LIFETIME_HOURS}h",
     parents: Sequence[Target] = (),
 ) -> Generator[list[Target]]:
     """Yields a ready branch for each moment, and deletes them: also after an error, Ctrl-C or SIGTERM. Raises: CommandFailed.
 
     parents: for each moment, the lakebase or branch whose history has it; by default the target.
     """
-    with ThrowAways(target, person, seconds, lifetime) as branches:
+    with ThrowAways(target, person, seconds) as branches:
         declared = list(map(branches.declare, parents or [target] * len(moments), moments, strict=True))
         yield list(map(branches.ready, declared))
 
@@ -94,15 +96,22 @@ class ThrowAways:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def declare(self, parent: Target, moment: str, annotations: Mapping[str, str] | None = None) -> Declared:
-        """Lets a branch start, without waiting for it. parent: the lakebase or branch whose history has the moment."""
+    def declare(
+        self, parent: Target, moment: str, annotations: Mapping[str, str] | None = None, *, is_for_person: bool = False
+    ) -> Declared:
+        """Lets a branch start, without waiting for it. parent: the lakebase or branch whose history has the moment.
+
+        is_for_person: a person's SQL will run in it, so its foreign servers are disconnected. Otherwise they stay as they were,
+        to be compared or copied, and a setting forbids the use of foreign tables.
+        """
+        annotations = {**(annotations or {}), **({} if is_for_person else {ANNOTATION_KEEPS: KEEPS_SERVERS})}
         spec = {
             "cluster": self._host.name,
             "parent": self._parent_name(parent),
             "at": moment or None,
             "expiresAfter": self._lifetime,
             # A vacuum would remove the traces by which `revert` finds a transaction's rows.
-            "postgres": {"parameters": {"autovacuum": "off"}},
+            "postgres": {"parameters": {"autovacuum": "off", **({} if is_for_person else NO_FOREIGN_TABLES)}},
         }
 
         def create(*statements: str) -> str:
