@@ -7,6 +7,7 @@ import asyncio
 import json
 import os
 import pty
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -23,8 +24,10 @@ from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
 from lakebase import Error, local
+from lakebase_operator.cli.verbs.branch import branch_manifest
 from lakebase_operator.platform.admin_replies import LogStatus
 from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local.branches import create_branch
 from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.directory import (
     LOCAL_PROXY,
@@ -282,6 +285,30 @@ def test_python_compares_a_branch_resets_it_at_its_address_and_deletes_it(lakeba
         assert host.find("work") is not None
 
 
+@pytest.mark.promise("A reset never gives up a working branch for one that cannot start")
+def test_a_reset_that_cannot_start_keeps_the_branch_and_a_failed_branch_says_so(lakebase: LocalLakebase) -> None:
+    """Regression: after a column was renamed, the reset left a branch that admitted nobody, and was listed as starting."""
+    run(lakebase.dsn(), "create table people as select 'ana' as mail")
+    masking = "update people set mail = 'masked'"
+    branch = lakebase.branch("masked", "--on-create-sql", masking)
+    run(branch.dsn(), "insert into people values ('own')")
+    run(lakebase.dsn(), "alter table people rename mail to address")
+
+    said = refusal(lakebase, "branch", "reset", "masked")
+
+    assert run(branch.dsn(), "table people order by 1") == [("masked",), ("own",)]
+    assert re.search('nothing was changed.*column "mail".*--on-create-sql', said)
+    lakebase.command("branch", "reset", "masked", "--on-create-sql", "update people set address = 'nobody'")
+    assert run(branch.dsn(), "table people") == [("nobody",)]
+    branch.delete()
+
+    create_branch(lakebase.directory, branch_manifest("broken", {"cluster": NAME, "onCreateSQL": [masking]}))
+    wait_for("the failure", lambda: re.search("broken +failed", lakebase.command("branch", "list").stdout))
+    status = lakebase.command("status", "--branch", "broken", check=False)
+    assert (status.returncode, "cannot start" in status.stdout) == (1, True), status.stdout
+    lakebase.command("branch", "delete", "broken")
+
+
 def test_what_a_killed_program_left_goes_after_its_expiry(lakebase: LocalLakebase) -> None:
     """An expired branch stays declared, and 200 of them would refuse every further one. This call comes from an event loop."""
     host = local(lakebase.directory.root)
@@ -377,7 +404,9 @@ def test_a_manifest_declares_a_branch_that_survives_restarts_until_it_expires(
     """
     head = {"apiVersion": "lakebase.dev/v1alpha1", "kind": "Branch", "metadata": {"name": "kept"}}
     file = tmp_path / "branch.yaml"
-    file.write_text(json.dumps({**head, "spec": {"cluster": NAME, "postgres": {"superuserAccess": True}}}))
+    file.write_text(
+        json.dumps({**head, "spec": {"cluster": NAME, "postgres": {"superuserAccess": not shortcomings()}}})
+    )
     branch = LocalBranch(lakebase, "kept", lakebase.command("branch", "-f", str(file)).stdout.splitlines()[-1])
     insert(branch, 2)
     check_confined(lakebase, branch)

@@ -184,6 +184,29 @@ def test_python_keeps_its_branch_over_a_reset_and_spares_a_later_one(cluster: Cl
     assert cluster.objects[f"{BRANCHES}/pr-1"] == later
 
 
+@pytest.mark.parametrize(("answer", "option", "status"), [("n", "", 1), ("y", "", 0), ("n", "--yes", 0)])
+def test_a_reset_asks_on_a_terminal(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, answer: str, option: str, status: int
+) -> None:
+    """Regression: it discarded the branch's data while "n" waited on the terminal. A script has none, and is not asked."""
+    cluster.objects[DEMO]["status"] = {"conditions": [{"type": "Available", "status": "True", "reason": "Up"}]}
+    cluster.add_branch("pr-1", READY)
+    uid = metadata(cluster.objects[f"{BRANCHES}/pr-1"])["uid"]
+    monkeypatch.setattr(sys, "stdin", Mock(isatty=lambda: True, readline=lambda: answer))
+
+    cluster.type(f"branch reset demo pr-1 {option}", status)
+
+    assert (metadata(cluster.objects[f"{BRANCHES}/pr-1"])["uid"] == uid) == bool(status)
+    assert sorted(cluster.objects) == [f"{BRANCHES}/pr-1", DEMO]
+
+
+def test_a_deleted_branch_is_not_listed_as_starting(cluster: Cluster) -> None:
+    """The lakebase's status lists it until its data is removed."""
+    cluster.objects[DEMO]["status"] = {"branches": [{"name": "pr-1", "branch": "b", "state": "Made"}]}
+
+    assert "deleting" in cluster.type("branch list demo")
+
+
 @pytest.mark.parametrize(("name", "left"), [(None, 0), ("pr-1", 1)])
 def test_an_interrupt_deletes_only_a_branch_without_a_name(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, name: str | None, left: int

@@ -213,7 +213,11 @@ class Calls:
 
     def reset(self, it: Named, timeout: float) -> None:
         """As `branch reset`."""
-        self._run(lambda host, person: branch.reset(host, person, name=it.name, timeout=timeout, identity=it.identity))
+        self._run(
+            lambda host, person: branch.reset(
+                host, person, name=it.name, timeout=timeout, yes=True, identity=it.identity
+            )
+        )
 
     def diff(self, it: Named, database: str | None) -> str:
         """As `branch diff`."""

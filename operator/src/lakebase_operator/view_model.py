@@ -289,6 +289,11 @@ class Moment:
     """What is left to copy from the backup that the lakebase was restored from."""
 
 
+def fails_first_start(status: ClusterStatus) -> bool:
+    """Whether a database that has never admitted clients needs a person before it can."""
+    return status.phase == "Bootstrapping" and any(map(status.reason, ("StatementFails", "StartFails")))
+
+
 def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
     """Builds a moment from the stored status alone. now_ms: Unix time, to time a failover's current phase (0: not timed)."""
     history, ended = status.history, status.reason(status.phase)

@@ -318,6 +318,18 @@ def test_manifests_are_checked_before_any_is_applied(host: Directory) -> None:
             check_branches(host, "demo", manifests)
 
 
+def test_superuser_access_is_refused_where_a_branch_cannot_be_confined(
+    host: Directory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its superuser could read and change the lakebase's files."""
+    monkeypatch.setattr("lakebase_operator.platform.local.confinement._landlock_version", lambda: 0)
+    monkeypatch.setattr("lakebase_operator.platform.local.confinement._mount_problem", lambda: "")
+
+    assert check_branches(host, "demo", [manifest("plain")])
+    with pytest.raises(NotReady, match=r"superuserAccess: this machine lacks Landlock"):
+        check_branches(host, "demo", [manifest("open", postgres={"superuserAccess": True})])
+
+
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [

@@ -510,6 +510,10 @@ def _branch(on: _Platform) -> Verb:
                 "verbs.branch:reset",
                 "Discard a branch's changes, and recreate it from its parent's current data",
                 name,
+                option(
+                    "--on-create-sql", "SQL", "run this SQL in place of the branch's own; repeatable", multiple=True
+                ),
+                option("-y --yes", "", "do not ask for confirmation"),
                 _TIMEOUT,
             ),
             verb(

@@ -80,9 +80,13 @@ class Person:
             self._shown.append(text)
             self.remark(line)
 
+    def has_terminal(self) -> bool:
+        """Whether `confirm` can ask."""
+        return bool(sys.stdin) and sys.stdin.isatty()
+
     def confirm(self, question: str) -> None:
         """Returns if the person answers yes. Raises: CommandFailed, also if there is no terminal to ask at."""
-        if not sys.stdin or not sys.stdin.isatty():
+        if not self.has_terminal():
             raise CommandFailed(
                 "nothing was changed, since there is no terminal to ask for confirmation: add --yes to proceed"
             )

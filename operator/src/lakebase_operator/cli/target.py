@@ -20,7 +20,7 @@ from lakebase_operator.postgres.connection import Ask
 from lakebase_operator.postgres.login import Login
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
-from lakebase_operator.view_model import ENDED_PHASES
+from lakebase_operator.view_model import ENDED_PHASES, fails_first_start
 
 
 @dataclass(frozen=True)
@@ -35,6 +35,8 @@ class FoundBranch:
     """The branch's own status; None until the operator has written one."""
     uid: str = ""
     annotations: Mapping[str, str] = field(default_factory=dict[str, str])
+    is_deleted: bool = False
+    """Its manifest stays until the operator has removed its members."""
 
     @property
     def identity(self) -> str:
@@ -52,13 +54,23 @@ class BranchUse:
     """What only the platform knows of a branch that has data."""
 
     phase: str | None
-    """That of the branch's own status, or `DOWN`; None if it cannot be read."""
+    """That of the branch's own status, or `DOWN`, `FAILED` or `DELETING`; None if it cannot be read."""
     disk_bytes: int | None = None
     """What deleting the branch frees on this machine; None on Kubernetes."""
 
 
 DOWN = "Down"
 """The phase of the branches of a lakebase that was stopped."""
+FAILED, DELETING = "Failed", "Deleting"
+
+
+def phase_of(found: FoundBranch | None) -> str:
+    """Returns `BranchUse.phase` for a branch that its running lakebase lists."""
+    if found is None or found.is_deleted:
+        return DELETING
+    if found.status is None:
+        return ""
+    return FAILED if fails_first_start(found.status) else found.status.phase
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ from lakebase_operator.summary.explanations import Weight
 from lakebase_operator.summary.notices import DOWN, FAILOVER_MS_USUAL, Notice, notices
 from lakebase_operator.summary.situation import Situation
 from lakebase_operator.summary.words import DAY_MS, ago, counted, earliest, listed, when
-from lakebase_operator.view_model import Change, Moment, Restore, from_status
+from lakebase_operator.view_model import Change, Moment, Restore, fails_first_start, from_status
 
 STARTS = frozenset({FailoverCause.BOOTSTRAP, FailoverCause.WAKE, FailoverCause.FENCE_RELEASED})
 """Changes of the writer that are no failovers to people."""
@@ -105,6 +105,8 @@ def _health(situation: Situation, found: tuple[Notice, ...]) -> tuple[str, Weigh
     status, worst = situation.status, found[0].weight if found else None
     if status.is_being_promoted and status.phase != STANDBY_PHASE:
         return "could not be promoted" if status.promotion_failure else "is being promoted", worst or Weight.WORK
+    if fails_first_start(status):
+        return "cannot start", Weight.OUTAGE
     if status.phase in _HEALTH:
         return _HEALTH[status.phase], worst or Weight.WORK
     if (change := status.failover) is not None:

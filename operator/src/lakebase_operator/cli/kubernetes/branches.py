@@ -12,7 +12,7 @@ from lakebase_operator.api.overridden_settings import without_overridden
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.session import Session
-from lakebase_operator.cli.target import BranchUse, FoundBranch
+from lakebase_operator.cli.target import BranchUse, FoundBranch, phase_of
 from lakebase_operator.plan.branch.endpoints import SETTLE_MS
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import ApiFailed
@@ -47,7 +47,9 @@ class KubernetesBranches:
         self._uids[name] = str(meta["uid"])
         created_ms = int(datetime.fromisoformat(str(meta["creationTimestamp"])).timestamp() * 1000)
         status = None if stored is None else stored.status
-        return FoundBranch(host_of(found), created_ms, status, self._uids[name], annotations(found))
+        return FoundBranch(
+            host_of(found), created_ms, status, self._uids[name], annotations(found), "deletionTimestamp" in meta
+        )
 
     def use(self, entry: BranchEntry) -> BranchUse:
         try:
@@ -59,7 +61,7 @@ class KubernetesBranches:
             if error.status == HTTPStatus.FORBIDDEN:
                 return BranchUse(None)
             raise
-        return BranchUse(found.status.phase if found is not None and found.status is not None else "")
+        return BranchUse(phase_of(found))
 
     def create(self, branch: Branch) -> None:
         self._create(branch, {"annotations": notes} if (notes := branch.metadata.annotations) else {})

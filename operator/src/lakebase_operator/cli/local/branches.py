@@ -11,7 +11,7 @@ from lakebase_operator.addresses import join_address
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
-from lakebase_operator.cli.target import DOWN, BranchUse, FoundBranch
+from lakebase_operator.cli.target import DOWN, BranchUse, FoundBranch, phase_of
 from lakebase_operator.cli.verbs.branch import await_ready
 from lakebase_operator.file_presence import is_present
 from lakebase_operator.platform import StatusUnreadable
@@ -42,6 +42,11 @@ def check_branches(directory: Directory, lakebase: str, manifests: Sequence[Bran
             raise NotReady(
                 f"branch {name}: spec.cluster: the lakebase in {directory.root} is named {lakebase}, "
                 f"not {spec.cluster}: set spec.cluster to {lakebase}"
+            )
+        if spec.postgres.superuser_access and (lacks := shortcomings()):
+            raise NotReady(
+                f"branch {name}: spec.postgres.superuserAccess: this machine lacks {lacks}, so the branch's superuser could "
+                f"reach the files and processes of {lakebase}: leave it out, and use psql with --superuser"
             )
         is_new = not is_present(directory.of_branch(name).home)
         needs_parent = is_new and spec.parent and spec.parent not in by_name
@@ -88,12 +93,6 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
             if (found := branches.find(name)) is not None and found.is_over:
                 branches.delete(name)
             raise
-        if manifest.spec.postgres.superuser_access and (lacks := shortcomings()):
-            person.remark(
-                f"{name} is not fully confined to its own directory, "
-                f"so its superuser can reach the files and processes of {branches.lakebase}: "
-                f"this machine lacks {lacks}. Give the branch's superuser password only to people whom you trust"
-            )
         person.tell(f"branch {name} is ready\n{branches.how_to_connect(name)}")
 
 
@@ -130,12 +129,11 @@ class LocalBranches:
     def use(self, entry: BranchEntry) -> BranchUse:
         """Counts the branch's own files, its WAL at the safekeepers, and its objects if those are files, too."""
         own, found = self._directory.of_branch(entry.name), self.find(entry.name)
-        phase = found.status.phase if found is not None and found.status is not None else ""
         logs = (self._directory.root / "volumes").glob(f"*/data/logs/*/{entry.branch}")
         size = _disk_bytes([own.home, *own.volumes(), *logs])
         if self._directory.settings().object_storage_url.startswith("file://"):
             size += entry.alone_bytes or 0
-        return BranchUse(DOWN if self._is_stopped else phase, size)
+        return BranchUse(DOWN if self._is_stopped else phase_of(found), size)
 
     @cached_property
     def _is_stopped(self) -> bool:
@@ -160,7 +158,7 @@ class LocalBranches:
         """Deletes a branch, and waits until its members, disks and ports are gone. The lakebase then removes its data."""
         own = self._directory.of_branch(name)
         self.mark_deleted(name)
-        deadline = self._person.seconds() + min(seconds, ANSWER_SECONDS)
+        deadline = self._person.seconds() + seconds
         while is_deleted(own):
             if self._person.seconds() > deadline:
                 log = self._directory.logs / "operator.log"

@@ -1,6 +1,7 @@
 """`branch`: lists, creates, extends, resets and deletes branches."""
 
 import math
+import secrets
 import time
 from collections.abc import Mapping
 from typing import TypedDict, Unpack
@@ -9,6 +10,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.manifest import ManifestError, parse_branch
+from lakebase_operator.api.overridden_settings import without_overridden
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.deadline import Deadline
@@ -23,6 +25,9 @@ from lakebase_operator.user_messages import CommandFailed, time_text
 from lakebase_operator.view_model import from_status
 
 EXPIRES_AFTER_MS = 7 * 86_400_000
+_TRIAL_LIFETIME = "6h"
+"""Of the branch on which a reset is tried, in case the command is killed."""
+_KEPT_OVER_RESET = (naming.ANNOTATION_TEST_RUN, naming.ANNOTATION_KEEPS)
 
 
 class Making(TypedDict):
@@ -150,27 +155,69 @@ def extend(target: Target, person: Person, *, name: str, lifetime_ms: int, ident
     person.tell(f"branch {name} expires at {time_text(found.created_ms + after_ms)}")
 
 
-def reset(target: Target, person: Person, *, name: str, timeout: float, identity: str = "") -> None:
-    """Replaces a branch by one of its parent's present, with the same address, settings and expiry. Raises: CommandFailed."""
+def reset(
+    target: Target,
+    person: Person,
+    *,
+    name: str,
+    timeout: float,
+    yes: bool,
+    on_create_sql: tuple[str, ...] = (),
+    identity: str = "",
+) -> None:
+    """Replaces a branch by one of its parent's present, with the same address, settings and expiry. Raises: CommandFailed.
+
+    on_create_sql: takes the place of the branch's statements, unless it is empty.
+    """
     target.check_running()
     host = target.named(target.host_name)
     identity, parent = living_branch(host, name, identity).identity, parent_of(host, name)
+    if not yes and person.has_terminal():
+        person.confirm(f"Discard all writes of the branch {name}, and give it the current data of {parent.name}?")
     # The old branch goes first, so nothing that is known now may stand in the way of the new one.
     if not (status := parent.read_status()).holds("Available"):
         raise CommandFailed(f"nothing was changed, since {parent.name} is not available: {cause(status)}")
+
+    def renewed() -> Branch:
+        found, manifest = living_branch(host, name, identity), host.branches.read(name)
+        spec = manifest.spec.model_dump(mode="json", by_alias=True, exclude_defaults=True, exclude={"at"})
+        if on_create_sql:
+            spec["onCreateSQL"] = list(on_create_sql)
+        if manifest.spec.expires_after is not None:
+            left_ms = found.created_ms + manifest.spec.expires_after - person.now_ms()
+            spec["expiresAfter"] = format_duration(max(1, math.ceil(left_ms / 1000)) * 1000)
+        kept = {key: it for key, it in found.annotations.items() if key in _KEPT_OVER_RESET}
+        return branch_manifest(name, spec, kept | {naming.ANNOTATION_IDENTITY: identity})
+
+    _try_reset(host, person, renewed(), timeout)
     # `replace` deletes the branch that was found last.
-    found, manifest = living_branch(host, name, identity), host.branches.read(name)
-    spec = manifest.spec.model_dump(mode="json", by_alias=True, exclude_defaults=True, exclude={"at"})
-    if manifest.spec.expires_after is not None:
-        left_ms = found.created_ms + manifest.spec.expires_after - person.now_ms()
-        spec["expiresAfter"] = format_duration(max(1, math.ceil(left_ms / 1000)) * 1000)
-    kept = {
-        key: it for key, it in found.annotations.items() if key in (naming.ANNOTATION_TEST_RUN, naming.ANNOTATION_KEEPS)
-    }
-    host.branches.replace(branch_manifest(name, spec, kept | {naming.ANNOTATION_IDENTITY: identity}), timeout)
+    host.branches.replace(renewed(), timeout)
     origin = from_status(name, await_ready(host.branches, person, name, timeout)).origin
     person.tell(f"branch {name} is reset" if origin is None else f"branch {name} is reset: {origin_text(origin)}")
     time.sleep(host.branches.settle_seconds)
+
+
+def _try_reset(host: Target, person: Person, branch: Branch, seconds: float) -> None:
+    """Starts the branch's next state under another name, and deletes that again. Raises: CommandFailed if it does not start."""
+    name = f"trial-{secrets.token_hex(4)}"
+    left_out = {"services": True, "compute": {"replicas", "spares"}, "postgres": {"superuser_access"}}
+    spec = branch.spec.model_dump(mode="json", by_alias=True, exclude_defaults=True, exclude=left_out)
+    spec["expiresAfter"] = _TRIAL_LIFETIME
+    spec.get("postgres", {})["parameters"] = without_overridden(branch.spec.postgres.parameters)
+    keeps = {key: it for key, it in branch.metadata.annotations.items() if key == naming.ANNOTATION_KEEPS}
+    host.branches.create(branch_manifest(name, spec, keeps))
+    try:
+        await_ready(host.branches, person, name, seconds, is_kept=False)
+    except CommandFailed as error:
+        why = str(error)
+        if (found := host.branches.find(name)) is not None and (failed := _failed_statement(found)):
+            why = f"{failed}, and give all statements to this command with --on-create-sql"
+        raise CommandFailed(
+            f"nothing was changed, since {branch.metadata.name} would not start with its parent's current data: {why}"
+        ) from error
+    finally:
+        if host.branches.find(name) is not None:
+            host.branches.delete(name, seconds)
 
 
 def parent_of(host: Target, name: str) -> Target:
@@ -191,8 +238,13 @@ def parent_of(host: Target, name: str) -> Target:
     return host.named(parent or host.name)
 
 
-def await_ready(branches: Branches, person: Person, name: str, seconds: float) -> ClusterStatus:
-    """Returns a declared branch's status once clients can connect. Raises: CommandFailed; the branch stays declared."""
+def await_ready(
+    branches: Branches, person: Person, name: str, seconds: float, *, is_kept: bool = True
+) -> ClusterStatus:
+    """Returns a declared branch's status once clients can connect. Raises: CommandFailed; the branch stays declared.
+
+    is_kept: False if the caller deletes a branch that is late.
+    """
     began_at, progress, deadline = person.seconds(), Progress(person), Deadline(seconds, person.seconds)
     while True:
         found, waited = branches.find(name), person.seconds() - began_at
@@ -216,9 +268,8 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
         progress.show(f"branch {name}: {stage}", status)
         if deadline.has_passed(status.progress_ms if status else 0):
             why = progress.waits_for or stage
-            raise CommandFailed(
-                f"branch {name} is not ready after {seconds:g} s, but continues to start in the background: {why}"
-            )
+            future = ", but continues to start in the background" if is_kept else ""
+            raise CommandFailed(f"branch {name} is not ready after {seconds:g} s{future}: {why}")
         person.pause()
 
 

@@ -8,7 +8,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from lakebase_operator.api.branch_status import BranchState
-from lakebase_operator.cli.target import DOWN, BranchUse
+from lakebase_operator.cli.target import DELETING, DOWN, FAILED, BranchUse
 from lakebase_operator.user_messages import size_text, time_text
 from lakebase_operator.view_model import BranchRow
 
@@ -22,10 +22,19 @@ _ACTIVITIES = {
     "FailingOver": "starting",
     "Paused": "paused",
     DOWN: "down",
+    FAILED: "failed",
+    DELETING: "deleting",
     None: "unknown",
 }
 """By the phase of the branch. In any other phase, clients cannot connect."""
-_STYLES = {"running": "", "asleep": "", "expired": "dim", "refused": "bold red"}
+_STYLES = {
+    "running": "",
+    "asleep": "",
+    "expired": "dim",
+    "deleting": "dim",
+    "refused": "bold red",
+    "failed": "bold red",
+}
 
 
 @dataclass(frozen=True)
