@@ -14,7 +14,7 @@ from lakebase_testing.environment import scratch
 from lakebase_testing.old_database import PAGE_BYTES, PARAMETERS, OldDatabase, status_disk_bytes, status_files, use_ids
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import value
-from lakebase_testing.replicas import followed
+from lakebase_testing.replicas import followed, has_the_catalogs
 from lakebase_testing.waiting import wait_for
 
 MIB = 1 << 20
@@ -94,3 +94,32 @@ def test_transaction_status_is_fetched_on_demand(old: OldDatabase) -> None:
             long.execute("commit")
             with pytest.raises(psycopg.errors.IoError, match=str(hole.parent.name)):
                 connection.execute("select pg_read_binary_file(%s)", [str(hole)])
+
+
+@pytest.mark.promise("A promoted replica serves its first session although all page servers are away")
+def test_a_replica_of_an_old_database_takes_over_without_a_page_server() -> None:
+    """Regression: a replica had the status of only the last 500,000 transactions, and the first session waited for that of older
+    rows. Here there are 838,000.
+    """
+    directory = scratch("old")
+    old = OldDatabase.make(directory, member_bytes=MIB, timestamp_bytes=8 * MIB)
+    settings = PageServiceSettings(shards=1, skip_replay="never", fill_timeout="5s", hot_blocks=False)
+    with LocalCluster(members=1, page_service=settings, backup=old.data) as cluster:
+        cluster.expect_log("WARN")
+        primary = cluster.start_writer(PARAMETERS)
+        with primary.connect() as connection:
+            file = str(value(connection, "select pg_relation_filepath('aged')"))
+            connection.execute("create table later (); checkpoint")
+        replica = cluster.start_replica(PARAMETERS)
+        followed(primary, replica)
+        wait_for("what sessions need", lambda: has_the_catalogs(replica) and (replica.pgdata / file).stat().st_blocks)
+        cluster.page_servers[0].process.freeze()
+        primary.process.kill()
+
+        cluster.promote(replica)
+        replica.wait_role("primary")
+
+        with replica.connect() as connection:
+            assert connection.execute("select i from aged").fetchall() == [(1,)]
+        cluster.page_servers[0].process.thaw()
+    shutil.rmtree(directory)

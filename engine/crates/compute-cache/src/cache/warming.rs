@@ -3,19 +3,23 @@
 //!
 //! A primary and a page server may run on the same machine and be lost together. The replica is then promoted, but no client
 //! could even log in before the page server is replaced: the pages of roles, databases and the catalogs for the first statement
-//! were never read here.
+//! were never read here, nor was the status of the old transactions that wrote their rows.
 
 use std::{cmp::Reverse, ops::Range, rc::Rc, time::Duration};
 
 use compute_postgres::Futex;
-use vfs_abi::blocks::{BLOCK_BYTES, FileKey, FileRef, Purpose};
+use vfs_abi::{
+    blocks::{BLOCK_BYTES, FileKey, FileRef, Purpose},
+    slru,
+};
 
 use super::Cache;
 use crate::limits::Evict;
 
-/// Most blocks that are fetched: 64 MiB, the catalogs of half a dozen databases.
+/// Most blocks that are fetched of relations, and as many of `pg_xact`: 64 MiB, the catalogs of half a dozen databases, and more
+/// transactions than the default `autovacuum_freeze_max_age`.
 const BLOCKS_MAX: u64 = 8192;
-/// The fetched blocks may take at most one part in this many of a limited cache.
+/// Each of the two may take at most one part in this many of a limited cache.
 const CACHE_PART: u64 = 8;
 /// Most blocks that are fetched of one catalog; no session reads all catalogs of a large schema.
 const CATALOG_BLOCKS: u32 = 256;
@@ -29,7 +33,7 @@ pub(super) const FIRST_NORMAL: u32 = 16384;
 const TEMPLATES: [u32; 2] = [1, 4];
 const MAIN_FORK: u32 = 0;
 
-/// Prefetches the catalogs and the first block of every other file. Returns when that is done, or when this PostgreSQL becomes
+/// Prefetches transaction status, the catalogs and the first block of every other file. Returns when that is done, or when this PostgreSQL becomes
 /// the writer, whose own reads matter more.
 pub(super) async fn warm(cache: Rc<Cache>) {
     let (blocks, limits) = (&cache.setup.blocks, &cache.setup.limits);
@@ -41,7 +45,8 @@ pub(super) async fn warm(cache: Rc<Cache>) {
         bytes => BLOCKS_MAX.min(bytes / BLOCK_BYTES / CACHE_PART),
     };
     let mut asked = 0;
-    for (file, range) in wanted(blocks.map().files(), blocks_max) {
+    let status = wanted_status(blocks.map().files(), blocks_max);
+    for (file, range) in status.into_iter().chain(wanted(blocks.map().files(), blocks_max)) {
         for first in range.clone().step_by(PIECE_BLOCKS as usize) {
             if asked >= PIECE_BLOCKS {
                 asked = 0;
@@ -65,12 +70,22 @@ pub(super) async fn warm(cache: Rc<Cache>) {
     }
 }
 
+/// The files of `pg_xact`, at most `blocks_max` blocks together. The oldest come first: they are about the rows of catalogs. A row
+/// that lacks its hint bits cannot be read without them, and page servers have only those hints that were logged.
+fn wanted_status(files: impl Iterator<Item = (FileRef, FileKey, u32)>, blocks_max: u64) -> Vec<(FileRef, Range<u32>)> {
+    let mut files: Vec<_> =
+        files.filter(|(_, key, _)| *key == slru::key(slru::TRANSACTION_STATUS, key.segment)).collect();
+    files.sort_by_key(|(_, key, _)| key.segment);
+    let count = (blocks_max / u64::from(slru::FILE_PAGES)) as usize;
+    files.into_iter().take(count).map(|(file, _, blocks)| (file, 0..blocks)).collect()
+}
+
 /// The most useful ranges of files with these lengths, at most `blocks_max` blocks together. First come the catalogs, without
 /// which no client can log in: the first block of each, then the rest. Then the first block of every other file, where an index
 /// begins (`BTREE_METAPAGE`, nbtree.h).
 fn wanted(files: impl Iterator<Item = (FileRef, FileKey, u32)>, blocks_max: u64) -> Vec<(FileRef, Range<u32>)> {
     let mut files: Vec<_> = files
-        .filter(|(_, key, _)| vfs_abi::slru::directory(key).is_none())
+        .filter(|(_, key, _)| slru::directory(key).is_none())
         .filter(|(_, key, blocks)| *blocks > 0 && key.segment == 0 && !TEMPLATES.contains(&key.database))
         .map(|(file, key, blocks)| (file, key.relation < FIRST_NORMAL, key.fork, blocks.min(CATALOG_BLOCKS)))
         .collect();
