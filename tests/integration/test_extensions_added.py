@@ -25,6 +25,7 @@ from lakebase_testing.extension_data import WORKLOADS
 from lakebase_testing.local import LocalLakebase, compute_spec, superuser_dsn
 from lakebase_testing.postgres import StockServer, base_backup, value
 from lakebase_testing.shell import typed
+from lakebase_testing.undoing import commit, stored
 
 NAMES = ("timescaledb", "rum", "age")
 _EXTENSION = """
@@ -47,7 +48,10 @@ def answers(dsn: str) -> list[object]:
     "Extensions are added to a running lakebase, and what they store in their own way outlives the primary"
 )
 def test_extensions_that_store_data_in_their_own_way_are_added_and_survive_a_failover() -> None:
-    """The data is larger than the cache, and the next primary starts on an empty disk."""
+    """The data is larger than the cache, and the next primary starts on an empty disk. Then a mistake is reverted beside them.
+
+    Regression: a statement of `revert` made AGE crash the primary.
+    """
     added = scratch("extensions")
     with LocalLakebase(up=False, parameters={"shared_buffers": "2MB"}, environment={VARIABLE: str(added)}) as lakebase:
         lakebase.change(compute=compute_spec(0, cache={"size": "16Mi"}))
@@ -79,6 +83,12 @@ def test_extensions_that_store_data_in_their_own_way_are_added_and_survive_a_fai
         lakebase.wait_failover(before.term)
 
         assert answers(superuser_dsn(lakebase.directory, lakebase.settled().primary)) == expected
+        with lakebase.connect() as connection:
+            commit(connection, "CREATE TABLE public.mistaken AS SELECT 'paid' AS status")
+            xid = commit(connection, "UPDATE mistaken SET status = 'cancelled'")
+            assert xid in stored(lakebase).command("history", "--table=mistaken", "--limit=1").stdout
+            lakebase.command("revert", xid, "--apply")
+            assert value(connection, "TABLE mistaken") == "paid"
 
 
 def compile_library(target: Path, source: str, *options: str) -> None:

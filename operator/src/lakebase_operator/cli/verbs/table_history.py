@@ -64,7 +64,7 @@ def find_table(shell: PrimaryShell, database: str, name: str, key: Sequence[str]
     with connect(shell, database, "--table") as session:
         found = session.run(f"""
             SELECT d.oid, c.oid
-            FROM pg_database d, pg_class c, CAST({literal(name)} AS text) AS typed
+            FROM pg_database d, pg_class c, (SELECT {literal(name)}::text) AS given (typed)
             WHERE datname = current_database() AND relkind IN ('r', 'p') AND relpersistence <> 't' AND c.oid >= 16384
               AND c.oid = to_regclass(CASE cardinality(parse_ident(typed)) WHEN 1 THEN 'public.' || typed ELSE typed END)
         """)

@@ -108,7 +108,7 @@ def worker_obstacles(subscriber: Session, *, copies: bool) -> Iterator[str]:
         ),
     )
     for setting, used, needed in limits:
-        (found,) = subscriber.run(f"SELECT n, n - {used} FROM CAST(current_setting('{setting}') AS int) AS n")
+        (found,) = subscriber.run(f"SELECT n, n - {used} FROM (SELECT current_setting('{setting}')::int) AS s (n)")
         limit, free = map(int, found.split("|"))
         if free < needed:
             yield (

@@ -74,7 +74,7 @@ class Confined(Session):
 
 def read_owners(session: Session, oids: Collection[int], *, trusts_owners: bool) -> list[str]:
     """Returns the quoted owners of tables that one session must touch. Raises: CommandFailed for several, unless trusted."""
-    tables = f"FROM pg_class, {acting_role('relowner')} AS owner WHERE oid = ANY ({oid_array(sorted(oids))})"
+    tables = f"FROM (SELECT oid, {acting_role('relowner')} AS owner FROM pg_class) c WHERE oid = ANY ({oid_array(sorted(oids))})"
     owners = session.texts(f"SELECT DISTINCT owner::regrole::text {tables} ORDER BY 1")
     if len(owners) > 1 and not trusts_owners:
         owned = session.texts(f"""
