@@ -145,3 +145,17 @@ def test_write_with_another_key_is_refused_by_name(policy: KmsPolicy) -> None:
     assert refused.returncode == 1
     assert "not the bucket's key" in refused.stderr
     assert policy.written(own) == []
+
+
+def test_store_that_ignores_the_key_gets_no_data(policy: KmsPolicy) -> None:
+    """Regression: all was stored unencrypted, and nothing said so."""
+    own = f"own-{uuid.uuid4()}"
+    policy.keys, policy.confirms = {own: {OWN}}, False
+    with LocalLakebase(up=False, environment=policy.variables) as lakebase:
+        lakebase.change(objectStorage={"url": f"{policy.url}/{own}", "kmsKey": OWN})
+
+        refused = lakebase.up(f"--object-storage={policy.url}/{own}", check=False)
+
+    assert refused.returncode == 1
+    assert "does not confirm that it encrypts" in refused.stderr
+    assert {write.path.rpartition("/")[2] for write in policy.written(own)} == {"kms-check"}

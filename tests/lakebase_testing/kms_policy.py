@@ -1,13 +1,13 @@
 """A proxy on loopback before the S3 server, with what that lacks: a bucket policy that refuses writes without the right KMS key.
 
-It shows what the engine asks for. It encrypts nothing.
+It shows what the engine asks for. It only says that it encrypts.
 """
 
 import os
 import re
 from collections.abc import Generator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from lakebase_testing.amazon_rules import refusal
@@ -36,6 +36,8 @@ class KmsPolicy:
         self.variables: dict[str, str] = {}
         self.keys: dict[str, set[str]] = {}
         """The keys that writes may name, for each directory at the top of the bucket."""
+        self.confirms = True
+        """Answers repeat the key, as those of S3 do. The S3 server itself ignores it."""
         self.writes: list[Write] = []
         self.refused: list[str] = []
         self.requests: list[str] = []
@@ -48,7 +50,9 @@ class KmsPolicy:
     def __call__(self, request: Request) -> Answer:
         self.requests.append(f"{request.method} {request.target}")
         if self._is_admitted(request):
-            return self._server(request)
+            answer = self._server(request)
+            confirmed = {name: request.headers[name] for name in (_KIND, _KEY) if name in request.headers}
+            return replace(answer, headers=answer.headers | confirmed) if self.confirms else answer
         self.refused.append(f"{request.method} {request.target} with the key {request.headers.get(_KEY)}")
         return refusal(403, "AccessDenied", "not the bucket's key")
 

@@ -32,6 +32,8 @@ use reqwest::{
     header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, IF_NONE_MATCH},
 };
 
+use crate::kms_check::KmsCheck;
+
 const CONTENT_MD5: HeaderName = HeaderName::from_static("content-md5");
 const CONTENT_SHA256: &str = "x-amz-content-sha256";
 const SECURITY_TOKEN: &str = "x-amz-security-token";
@@ -40,12 +42,13 @@ const SECURITY_TOKEN: &str = "x-amz-security-token";
 const LEFT_ALONE: [&str; 2] = ["x-amz-s3session-token", "x-aws-ec2-metadata-token-ttl-seconds"];
 
 pub(crate) fn google(builder: GoogleCloudStorageBuilder) -> object_store::Result<GoogleCloudStorage> {
-    builder.with_http_connector(Connector(Credentials::default())).build()
+    builder.with_http_connector(Connector(Credentials::default(), None)).build()
 }
 
-pub(crate) fn s3(builder: AmazonS3Builder) -> object_store::Result<AmazonS3> {
+/// `kms` hears whether the store confirms the encryption of uploads.
+pub(crate) fn s3(builder: AmazonS3Builder, kms: Option<KmsCheck>) -> object_store::Result<AmazonS3> {
     let credentials = Credentials::default();
-    let store = builder.with_http_connector(Connector(credentials.clone())).build()?;
+    let store = builder.with_http_connector(Connector(credentials.clone(), kms)).build()?;
     credentials.get_or_init(|| Arc::downgrade(store.credentials()));
     Ok(store)
 }
@@ -54,11 +57,12 @@ pub(crate) fn s3(builder: AmazonS3Builder) -> object_store::Result<AmazonS3> {
 type Credentials = Arc<OnceLock<Weak<dyn CredentialProvider<Credential = AwsCredential>>>>;
 
 #[derive(Debug)]
-struct Connector(Credentials);
+struct Connector(Credentials, Option<KmsCheck>);
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Client { http: ReqwestConnector::default().connect(options)?, credentials: self.0.clone() }))
+        let http = ReqwestConnector::default().connect(options)?;
+        Ok(HttpClient::new(Client { http, credentials: self.0.clone(), kms: self.1.clone() }))
     }
 }
 
@@ -66,11 +70,23 @@ impl HttpConnector for Connector {
 struct Client {
     http: HttpClient,
     credentials: Credentials,
+    kms: Option<KmsCheck>,
 }
 
 #[async_trait::async_trait]
 impl HttpService for Client {
-    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let names_key = request.method() == Method::PUT && KmsCheck::names_kms(request.headers());
+        let answer = self.send(request).await?;
+        if let Some(kms) = self.kms.as_ref().filter(|_| names_key && answer.status().is_success()) {
+            kms.note(answer.headers());
+        }
+        Ok(answer)
+    }
+}
+
+impl Client {
+    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if LEFT_ALONE.iter().any(|name| request.headers().contains_key(*name)) {
             return self.http.execute(request).await;
         }
@@ -86,9 +102,7 @@ impl HttpService for Client {
         }
         self.http.execute(request).await
     }
-}
 
-impl Client {
     /// Replaces the request's signature by one over all its headers. Google's token signs nothing, and stays.
     async fn sign_again(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
         let first = request.headers().get(AUTHORIZATION).filter(|first| first.as_bytes().starts_with(b"AWS4-"));

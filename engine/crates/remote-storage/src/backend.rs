@@ -15,6 +15,7 @@ use object_store::{
 use crate::faults::Faults;
 use crate::{
     error::AttemptError,
+    kms_check::{EMPTY_OBJECT, KmsCheck},
     local::{LocalDirectory, Mode, Source},
 };
 
@@ -27,6 +28,8 @@ pub(crate) enum Writes {
         pages: Arc<dyn PaginatedListStore>,
         /// Only if the service can refuse to join parts where an object exists already (S3).
         parts: Option<Arc<dyn MultipartStore>>,
+        /// Only if uploads name a KMS key.
+        kms: Option<KmsCheck>,
     },
 }
 
@@ -131,6 +134,7 @@ impl Backend {
                     unblock(move || directory.write(&path, &Source::Bytes(&bytes), mode)).await?;
                 }
                 Writes::Service { .. } => {
+                    self.check_kms().await?;
                     let mode = match mode {
                         Mode::Overwrite => PutMode::Overwrite,
                         Mode::Create => PutMode::Create,
@@ -141,6 +145,11 @@ impl Backend {
             Ok(())
         })
         .await
+    }
+
+    async fn check_kms(&self) -> Result<(), AttemptError> {
+        let Writes::Service { kms: Some(kms), .. } = &self.writes else { return Ok(()) };
+        kms.pass(&*self.store, &self.path(EMPTY_OBJECT)?).await
     }
 
     /// Copies a local file into a store that is a local directory. Returns `None` for other stores.
@@ -205,6 +214,7 @@ impl Backend {
 
     pub(crate) async fn begin_parts(&self, key: &str) -> Result<MultipartId, AttemptError> {
         let (path, service) = (self.path(key)?, self.service()?);
+        self.check_kms().await?;
         self.faulty(async { Ok(service.create_multipart(&path).await?) }).await
     }
 

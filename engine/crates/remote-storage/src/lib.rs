@@ -24,6 +24,7 @@ mod error;
 #[cfg(debug_assertions)]
 mod faults;
 mod keys;
+mod kms_check;
 mod listing;
 mod local;
 mod metrics;

@@ -21,6 +21,7 @@ use crate::{
     added_headers,
     backend::{Backend, Writes},
     environment::Environment,
+    kms_check::KmsCheck,
     local::LocalDirectory,
     read_only::ReadOnly,
 };
@@ -142,15 +143,15 @@ fn local(path: &std::path::Path) -> Result<Opened, OpenError> {
 type Opened = (Arc<dyn ObjectStore>, Writes);
 
 fn service(scheme: &str, bucket: &str, url: &str, environment: &Environment) -> Result<Opened, OpenError> {
-    fn in_parts<T: ObjectStore + PaginatedListStore + MultipartStore>(store: T) -> Opened {
+    fn in_parts<T: ObjectStore + PaginatedListStore + MultipartStore>((store, kms): (T, Option<KmsCheck>)) -> Opened {
         let store = Arc::new(store);
-        (store.clone(), Writes::Service { pages: store.clone(), parts: Some(store) })
+        (store.clone(), Writes::Service { pages: store.clone(), parts: Some(store), kms })
     }
     // Google joins parts even if the object exists, and `object_store` cannot add a condition to the requests that it signs for
     // Azure.
     fn whole<T: ObjectStore + PaginatedListStore>(store: T) -> Opened {
         let store = Arc::new(store);
-        (store.clone(), Writes::Service { pages: store, parts: None })
+        (store.clone(), Writes::Service { pages: store, parts: None, kms: None })
     }
     let failed = |error: &dyn Display| OpenError::Settings { url: url.to_owned(), cause: error.to_string() };
     if let Some(cause) = wrong_environment(scheme, environment) {
@@ -162,7 +163,9 @@ fn service(scheme: &str, bucket: &str, url: &str, environment: &Environment) -> 
             for (key, value) in client_settings(http_only) {
                 builder = builder.with_config(AmazonS3ConfigKey::Client(key), value);
             }
-            added_headers::s3(builder)
+            let kind = "aws_server_side_encryption".parse().ok().and_then(|key| builder.get_config_value(&key));
+            let kms = kind.is_some_and(|kind| kind.starts_with("aws:kms")).then(KmsCheck::default);
+            Ok((added_headers::s3(builder, kms.clone())?, kms))
         })
         .map(in_parts),
         "gs" => build(|http_only| {
