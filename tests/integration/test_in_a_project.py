@@ -43,6 +43,8 @@ def test_a_lakebase_lives_in_a_project_like_a_virtual_environment() -> None:
         assert run(project, "git", "ls-files").split() == [environment().vfs.name]
         assert {path.name for path in root.glob("[!.]*")} <= OWN_NAMES
 
+        assert run(project, "git", "clean", "--dry-run", "-d") == "", "only -x asks for ignored files"
+
         supervisor = procfs.find(running_supervisor(lakebase.directory.supervisor) or 0)
         assert supervisor is not None
         processes = [supervisor, *procfs.descendants(supervisor.pid)]
