@@ -81,9 +81,8 @@ monitoring:
     labels: {grafana_dashboard: "1"}
 
 ui:
-  # Whether to serve a read-only web page with every lakebase's members, positions, lags, conditions and events. The page has
-  # no login and listens on the operator pod's loopback only, so viewing it needs permission to forward ports:
-  # kubectl --namespace lakebase-system port-forward deployment/lakebase-operator 8081, then http://localhost:8081/ui
+  # Whether to serve a read-only web page with every lakebase's members, positions, lags, conditions and events. The page
+  # listens on the operator pod's loopback only, and needs the token in that pod's file /run/lakebase/page-token.
   enabled: false
 
 resources:

@@ -34,8 +34,8 @@ class Seen(Server):
     def __init__(self) -> None:
         self.looks: dict[str, Snapshot] = {}
         # The page is drawn 100 ms after the observation, in the time of the scene.
-        super().__init__(0, {"state": self._document})
-        self.address = f"http://127.0.0.1:{self.port}{PATH}"
+        super().__init__(0, {"state": self._document}, "t")
+        self.address = f"http://127.0.0.1:{self.port}{PATH}?token=t"
         self._thread = threading.Thread(target=self.serve_forever)
         self._thread.start()
 
@@ -127,6 +127,15 @@ def test_markup_in_names_and_messages_is_shown_as_text(page: Page, seen: Seen) -
     expect(page.get_by_text(MARKUP)).to_have_count(2)
     assert page.locator("img").count() == 0
     assert page.title() == "demo works, but needs attention"
+
+
+def test_without_the_token_the_page_says_so(browser: Browser, seen: Seen) -> None:
+    """A bookmark has the token of an earlier pod."""
+    # Not the fixture `page`, which fails at a refused request.
+    with closing(browser.new_page()) as page:
+        page.goto(f"{seen.address}-old")
+        expect(page.get_by_text("This address lacks the right token")).to_be_visible()
+        assert "demo" not in page.locator("body").inner_text()
 
 
 def test_the_chosen_lakebase_stays_chosen(page: Page, seen: Seen) -> None:

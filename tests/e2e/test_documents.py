@@ -46,12 +46,17 @@ def test_from_an_empty_cluster_to_a_lakebase_and_back(namespace: Namespace, type
     _, begun = commands("docs/start/getting-started.md", "On kind")
     _, load = commands("docs/guides/import.md", "Load a dump")
     _, dump = commands("docs/guides/export.md", "Dump a database")
-    switch_on, forward = "".join(commands("docs/operations/monitoring.md", "Web UI")).splitlines()
+    switch_on, token, forward = "".join(commands("docs/operations/monitoring.md", "Web UI")).splitlines()
 
     def page() -> str:
         # Run the port-forward in the background. Its trailing comment is removed, because the comment would swallow the
         # `&`.
-        return typed(f"{forward.partition('#')[0]} &", "trap 'kill $!' EXIT", "sleep 2", f"curl -sSf {PAGE}")
+        return typed(
+            f"{forward.partition('#')[0]} &",
+            "trap 'kill $!' EXIT",
+            "sleep 2",
+            f'curl -sSf "{PAGE}/state?token=$({token})"',
+        )
 
     said = typed(*commands("README.md", "On Kubernetes"))
     # The document waits for the condition Ready, which does not need replicas. The status command that follows does.

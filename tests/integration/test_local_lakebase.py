@@ -187,10 +187,14 @@ def test_the_page_can_be_switched_on_and_off(shared: LocalLakebase) -> None:
     address = shared.command("ui").stdout.strip()
 
     def seen() -> dict[str, object] | None:
-        with urllib.request.urlopen(f"{address}/state", timeout=10) as response:
+        with urllib.request.urlopen(address.replace("?", "/state?"), timeout=10) as response:
             return json.load(response)["lakebase"]
 
     lakebase = wait_for("what the operator sees", seen)
+    with pytest.raises(urllib.error.HTTPError, match="403") as refused:
+        urllib.request.urlopen(f"{address.partition('?')[0]}/state", timeout=10)
+    refused.value.close()
+    assert (shared.directory.root / "supervisor/page-token").stat().st_mode & 0o077 == 0
     kept = shared.up().stdout
     shared.up("--no-ui")
 

@@ -185,7 +185,9 @@ def test_top_statements_have_no_password(lakebase: LocalLakebase) -> None:
         connection.execute("alter role boss password 'top secret'")
         connection.execute("do $x$ begin perform pg_sleep(0.5), 'top secret'; end $x$")
 
-    with urllib.request.urlopen(f"{lakebase.command('ui').stdout.strip()}/statements", timeout=30) as answer:
+    with urllib.request.urlopen(
+        lakebase.command("ui").stdout.strip().replace("?", "/statements?"), timeout=30
+    ) as answer:
         found = cast("dict[str, list[Json]]", json.load(answer))["statements"]
 
     assert {"do …", "alter role boss password …"} <= {statement["text"] for statement in found}
@@ -205,7 +207,7 @@ def test_top_statements_are_not_read_from_a_view_of_a_user(lakebase: LocalLakeba
     with superuser(lakebase) as connection:
         connection.execute("create role mallory; alter view pg_stat_statements owner to mallory")
         try:
-            url = f"{lakebase.command('ui').stdout.strip()}/statements"
+            url = lakebase.command("ui").stdout.strip().replace("?", "/statements?")
             with urllib.request.urlopen(url, timeout=30) as answer:
                 found = json.load(answer)
         finally:
@@ -309,7 +311,9 @@ def test_scrapes_fetch_no_table_and_let_the_lakebase_sleep(lakebase: LocalLakeba
 
     wait_for("sleep", sleeps_after_a_scrape)
     term = lakebase.wait_asleep().term
-    with urllib.request.urlopen(f"{lakebase.command('ui').stdout.strip()}/statements", timeout=30) as answer:
+    with urllib.request.urlopen(
+        lakebase.command("ui").stdout.strip().replace("?", "/statements?"), timeout=30
+    ) as answer:
         assert json.load(answer) == {"statements": [], "remark": "The lakebase sleeps."}
     hold(1)
 

@@ -29,6 +29,7 @@ from lakebase_operator.platform.kubernetes.kubeconfig import Access, find_access
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
 from lakebase_operator.platform.kubernetes.settings import Settings, read_settings
 from lakebase_operator.platform.kubernetes.watchdog import guard, stopping_within
+from lakebase_operator.platform.page_token import page_token
 from lakebase_operator.platform.top_statements import statements_for_page
 from lakebase_operator.resources.kubernetes.meta import LAKEBASE
 from lakebase_operator.tasks import cancel
@@ -82,7 +83,7 @@ async def _run() -> None:
                 "history": history_for_page(lambda name: fleet.page_servers(name), commands_of),
                 "statements": statements_for_page(lambda name: fleet.primary(name)),
             }
-            serve(UI_PORT, documents)
+            serve(UI_PORT, documents, page_token(settings.directory))
         while not ending.is_set() and await _until(ending, lease.acquire()):
             registry.register(fleet)
             if await _lead(fleet, api, lease, settings, access, ending):

@@ -30,7 +30,7 @@ def situation(_name: str, snapshot: Snapshot) -> Situation:
 
 def ask(target: str, host: str = "localhost:8081") -> Answer:
     """Requests a path; the returned state contains the name of the requested lakebase."""
-    return answer(target, host, {"state": "state of {!r}".format})
+    return answer(target, host, {"state": "state of {!r}".format}, "t")
 
 
 @pytest.mark.parametrize("host", ["localhost", "localhost:8081", "127.0.0.1:21000", "[::1]:8081", "LOCALHOST:1"])
@@ -50,9 +50,15 @@ def test_other_names_are_refused(host: str) -> None:
 
 def test_the_state_is_that_of_the_lakebase_asked_for() -> None:
     """On Kubernetes, names include the namespace."""
-    assert ask(f"{PATH}/state?lakebase=shop%2Fdemo").body == b"state of 'shop/demo'"
-    assert ask(f"{PATH}/state").body == b"state of ''"
-    assert ask(f"{PATH}/state").headers["Content-Type"] == "application/json"
+    assert ask(f"{PATH}/state?lakebase=shop%2Fdemo&token=t").body == b"state of 'shop/demo'"
+    assert ask(f"{PATH}/state?token=t").body == b"state of ''"
+    assert ask(f"{PATH}/state?token=t").headers["Content-Type"] == "application/json"
+
+
+@pytest.mark.parametrize("query", ["", "?token=", "?token=u", "?token=tt", "?token=%C3%A9%FF"])
+def test_documents_need_the_token(query: str) -> None:
+    """Other users of the machine reach loopback, too."""
+    assert ask(f"{PATH}/state{query}").status is HTTPStatus.FORBIDDEN
 
 
 def test_what_a_port_forward_prints_leads_to_the_page() -> None:
@@ -75,7 +81,7 @@ def test_the_page_loads_nothing_from_other_servers() -> None:
     texts = {name: (FILES / name).read_text() for name in ("page.html", "page.css", "page.js", "icon.svg")}
     named = re.findall(r'(?:src|href)="([^"]+)"', texts["page.html"])
 
-    assert len(named) == 4
+    assert len(named) == 3
     assert [target for target in named if ask(target).status is not HTTPStatus.OK] == []
     # The name of an XML namespace is no request.
     others = [url for text in texts.values() for url in re.findall(r"https?://[^\s\"')]+", text)]
@@ -127,7 +133,7 @@ def test_an_operator_that_does_not_lead_says_who_does() -> None:
 @pytest.fixture
 def server() -> Iterator[Server]:
     """A server on a free port."""
-    with Server(0, {"state": "state of {!r}".format}) as server:
+    with Server(0, {"state": "state of {!r}".format}, "t") as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         yield server
@@ -138,7 +144,7 @@ def server() -> Iterator[Server]:
 def test_the_page_is_served_on_loopback_only(server: Server) -> None:
     """In a pod, or on a machine in a network, other users could see the page otherwise."""
     assert server.socket.getsockname()[0] == "127.0.0.1"
-    with urllib.request.urlopen(f"http://127.0.0.1:{server.port}/ui/state?lakebase=x", timeout=10) as response:
+    with urllib.request.urlopen(f"http://127.0.0.1:{server.port}/ui/state?lakebase=x&token=t", timeout=10) as response:
         assert response.read() == b"state of 'x'"
         assert response.headers["X-Content-Type-Options"] == "nosniff"
 
@@ -166,6 +172,6 @@ def test_connections_that_say_nothing_do_not_shut_others_out(server: Server) -> 
 
 def test_a_port_that_is_taken_costs_the_page_and_nothing_else(server: Server, caplog: pytest.LogCaptureFixture) -> None:
     """An operator that ended for this reason could not fail over any lakebase."""
-    serve(server.port, {})
+    serve(server.port, {}, "t")
 
     assert f"there is no page for browsers: port {server.port}" in caplog.text

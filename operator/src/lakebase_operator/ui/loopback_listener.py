@@ -15,12 +15,12 @@ _LOOPBACK = "127.0.0.1"
 class Server(BoundedServer):
     """The web page's HTTP server."""
 
-    def __init__(self, port: int, documents: Documents, loopback: str = _LOOPBACK) -> None:
-        """port: 0 picks a free port; documents: called from any thread.
+    def __init__(self, port: int, documents: Documents, token: str, loopback: str = _LOOPBACK) -> None:
+        """port: 0 picks a free port; documents: called from any thread; token: what their readers must send.
 
         Raises: OSError if the port is in use.
         """
-        self.documents = documents
+        self.documents, self.token = documents, token
         super().__init__((loopback, port), _Handler)
 
 
@@ -31,7 +31,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         server = cast("Server", self.server)
-        found = answer(self.path, self.headers.get("Host", ""), server.documents)
+        found = answer(self.path, self.headers.get("Host", ""), server.documents, server.token)
         self.send_response(found.status)
         for name, value in found.headers.items():
             self.send_header(name, value)
@@ -43,10 +43,10 @@ class _Handler(BaseHTTPRequestHandler):
         """Logs nothing, because an open page polls every second."""
 
 
-def serve(port: int, documents: Documents, loopback: str = _LOOPBACK) -> None:
+def serve(port: int, documents: Documents, token: str, loopback: str = _LOOPBACK) -> None:
     """Serves the page in the background. If the port is in use, only warns: the operator works without the page."""
     try:
-        server = Server(port, documents, loopback)
+        server = Server(port, documents, token, loopback)
     except OSError as error:
         _log.warning("there is no page for browsers: port %d: %s", port, error)
         return

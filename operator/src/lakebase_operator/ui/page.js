@@ -8,6 +8,8 @@ const MEASURED_MS = 120_000;
 const STALE_MS = 5000;
 
 const byId = (id) => document.getElementById(id);
+const TOKEN = new URLSearchParams(location.search).get("token") ?? "";
+const urlOf = (name, lakebase) => `/ui/${name}?${new URLSearchParams({ lakebase, token: TOKEN })}`;
 let chosen = decodeURIComponent(location.hash.slice(1));
 /** The name of the lakebase that was drawn last. */
 let drawn = "";
@@ -356,7 +358,7 @@ async function searchHistory() {
   const asked = drawn;
   text(byId("moments-note"), "Searching…");
   try {
-    const { entries, remarks } = await (await fetch(`/ui/history?lakebase=${encodeURIComponent(asked)}`)).json();
+    const { entries, remarks } = await (await fetch(urlOf("history", asked))).json();
     if (asked === drawn) showMoments(entries, remarks.join("; ") || `${entries.length} found at ${timeOf(Date.now())}.`);
   } catch {
     text(byId("moments-note"), "The operator does not answer.");
@@ -379,7 +381,7 @@ async function readStatements() {
   const asked = drawn;
   text(byId("statements-note"), "Reading…");
   try {
-    const { statements, remark } = await (await fetch(`/ui/statements?lakebase=${encodeURIComponent(asked)}`)).json();
+    const { statements, remark } = await (await fetch(urlOf("statements", asked))).json();
     if (asked === drawn) showStatements(statements, remark || `Read from the primary at ${timeOf(Date.now())}.`);
   } catch {
     text(byId("statements-note"), "The operator does not answer.");
@@ -393,7 +395,13 @@ async function poll() {
   const asked = chosen;
   if (byId("live").checked && !document.hidden) {
     try {
-      const answer = await fetch(`/ui/state?lakebase=${encodeURIComponent(asked)}`, { signal: AbortSignal.timeout(ANSWER_MS) });
+      const answer = await fetch(urlOf("state", asked), { signal: AbortSignal.timeout(ANSWER_MS) });
+      if (answer.status === 403) {
+        // Another address loads the page again, so polling ends here.
+        show({ lakebases: [], shown: "" });
+        text(byId("news"), 'This address lacks the right token. See "Web UI" in the manual for how to get it.');
+        return;
+      }
       if (!answer.ok) throw new Error(answer.statusText);
       const state = await answer.json();
       // The user may have stopped the updates or chosen another lakebase during the request.

@@ -1,9 +1,10 @@
 """The web page's routes: a path in, headers and a body out. Pure, except that static files are read once.
 
-There is no login: any process that reaches loopback, on the machine or in the pod, may read. Other sites open in a browser may
-not: the `Host` check stops DNS rebinding, and the absence of CORS headers stops cross-origin requests.
+The documents name databases and show statements, so they need the token in the page's address. Other sites open in a browser
+get nothing: the `Host` check stops DNS rebinding, and the absence of CORS headers stops cross-origin requests.
 """
 
+import hmac
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
@@ -44,7 +45,7 @@ class Answer:
     headers: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
-def answer(target: str, host: str, documents: Documents) -> Answer:
+def answer(target: str, host: str, documents: Documents, token: str) -> Answer:
     """Returns the answer to a GET. target: path and query; host: the `Host` header."""
     if not _is_loopback(host):
         return _text(HTTPStatus.MISDIRECTED_REQUEST, "This page is for http://localhost and http://127.0.0.1 only.\n")
@@ -55,7 +56,10 @@ def answer(target: str, host: str, documents: Documents) -> Answer:
         return _found(kind, _file(name))
     by_path = {f"{PATH}/{name}": document for name, document in documents.items()}
     if path in by_path:
-        chosen = parse_qs(asked.query).get("lakebase", [""])[0]
+        query = parse_qs(asked.query)
+        if not token or not hmac.compare_digest(query.get("token", [""])[0].encode(), token.encode()):
+            return _text(HTTPStatus.FORBIDDEN, "The address lacks the right token.\n")
+        chosen = query.get("lakebase", [""])[0]
         return _found("application/json", by_path[path](chosen).encode())
     if not path:
         return Answer(HTTPStatus.FOUND, b"", {**_SECURITY, "Location": PATH})

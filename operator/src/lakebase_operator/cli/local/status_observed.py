@@ -11,7 +11,7 @@ from lakebase_operator.cli.views.status import json_of, picture, show
 from lakebase_operator.cli.views.summary import summary_text
 from lakebase_operator.plan.model import Observed
 from lakebase_operator.platform import StatusUnreadable
-from lakebase_operator.platform.local.daemons import ui_address
+from lakebase_operator.platform.local.daemons import serves_ui
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.running import is_stopped
@@ -44,8 +44,10 @@ def local_summary(directory: Directory, found: Situation) -> Summary:
     """Returns the summary with what only this machine knows."""
     is_unattended = running_supervisor(directory.supervisor) is None
     summary = summarize(replace(found, is_unattended=is_unattended))
-    address = "" if is_unattended else ui_address(directory)
-    return replace(summary, rows=(*summary.rows, Row("web page", address))) if address else summary
+    if is_unattended or not serves_ui(directory):
+        return summary
+    page = Row("web page", f"`{found.access.command('ui')}` prints its address with the token")
+    return replace(summary, rows=(*summary.rows, page))
 
 
 def is_outage(found: Situation, summary: Summary) -> bool:

@@ -16,7 +16,7 @@ from lakebase_operator.platform.local.daemons import (
     check_supervisor,
     daemon_starts,
     daemons_run,
-    ui_address,
+    serves_ui,
 )
 from lakebase_operator.platform.local.directory import (
     READ_WRITE,
@@ -59,7 +59,7 @@ def wait_available(directory: Directory, generation: int, timeout_seconds: float
     before = daemon_starts(directory)
     # A stopped operator's status may be out of date. The new operator rewrites it when anything changes.
     old = None if daemons_run(directory) else read_status(directory)
-    may_start_at, has_ui = time.monotonic(), bool(ui_address(directory))
+    may_start_at, has_ui = time.monotonic(), serves_ui(directory)
     stage = APPLYING if old is None and bootstrap_progress(directory).declared else STARTING_STORAGE
     while True:
         stored = read_status(directory)

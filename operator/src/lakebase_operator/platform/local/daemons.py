@@ -22,6 +22,7 @@ from lakebase_operator.platform.local.members import MemberState, Phase, WantedM
 from lakebase_operator.platform.local.operator_version import operator_revision
 from lakebase_operator.platform.local.running import is_stopped, left_behind
 from lakebase_operator.platform.local.supervisor import last_ending, running_supervisor
+from lakebase_operator.platform.page_token import page_token
 from lakebase_operator.resources.roles import ENGINE, ROLES
 from lakebase_operator.ui.routes_and_headers import PATH
 
@@ -66,7 +67,7 @@ def start_daemons(directory: Directory, ui: bool | None) -> None:
             if time.monotonic() > deadline:
                 raise NotReady(f"{_SUPERVISOR} did not start: {last_line(directory.logs / 'supervisor.log')}")
             time.sleep(_POLL_SECONDS)
-    has_ui = bool(ui_address(directory)) if ui is None else ui
+    has_ui = serves_ui(directory) if ui is None else ui
     operate = own_command(directory, "operate", *([_UI_OPTION] if has_ui else []))
     for order, (name, command) in enumerate(((OPERATOR, operate), (LOCAL_PROXY, own_command(directory, "forward")))):
         wanted = files.wanted_member(name)
@@ -85,12 +86,24 @@ def start_daemons(directory: Directory, ui: bool | None) -> None:
         files.want(member)
 
 
-def ui_address(directory: Directory) -> str:
-    """Returns the web page's address; empty if the operator was not started with `--ui`."""
+def serves_ui(directory: Directory) -> bool:
+    """Whether the operator was started with `--ui`."""
     wanted = directory.supervisor.wanted_member(OPERATOR)
-    if wanted is None or _UI_OPTION not in wanted.command:
+    return wanted is not None and _UI_OPTION in wanted.command
+
+
+def ui_address(directory: Directory) -> str:
+    """Returns the web page's address with its token; empty if the page is off. Raises: OSError."""
+    if not serves_ui(directory):
         return ""
-    return f"http://{join_address(directory.loopback, directory.ports.choose([UI])[0])}{PATH}"
+    return (
+        f"http://{join_address(directory.loopback, directory.ports.choose([UI])[0])}{PATH}?token={ui_token(directory)}"
+    )
+
+
+def ui_token(directory: Directory) -> str:
+    """Returns the token of the web page. Raises: OSError."""
+    return page_token(directory.supervisor.lock.parent)
 
 
 def daemons_run(directory: Directory) -> bool:

@@ -21,6 +21,7 @@ from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.local.background import spawn_supervisor
 from lakebase_operator.platform.local.branch_homes import operator_wake
 from lakebase_operator.platform.local.branch_removal import remove_strays, tear_down
+from lakebase_operator.platform.local.daemons import ui_token
 from lakebase_operator.platform.local.directory import METRICS, UI, Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.history import page_servers
@@ -97,7 +98,12 @@ class Operator:
                 history = history_for_page(self._page_servers, lambda name: self._directory_of(name).command.anywhere)
                 statements = statements_for_page(self._primary)
                 state = partial(self._document, asyncio.get_running_loop())
-                serve(ui, {"state": state, "history": history, "statements": statements}, loopback)
+                serve(
+                    ui,
+                    {"state": state, "history": history, "statements": statements},
+                    ui_token(self._directory),
+                    loopback,
+                )
         branches = asyncio.ensure_future(self._branches.run())
         try:
             with waking(self._directory.listener, self._woken):

@@ -81,7 +81,8 @@ def _own_names_below(directory: Directory) -> dict[Path, str]:
         root / "objects": cluster,
         root / "secrets": "|".join([r"(app|superuser)\.json|roles|databases", *certified]),
         root / "store": r"(status|request)\.(json|lock)",
-        root / "supervisor": r"wanted|states|supervisor\.lock|status\.socket|(supervisor|operator|branches)\.wake",
+        root
+        / "supervisor": r"wanted|states|page-token|supervisor\.lock|status\.socket|(supervisor|operator|branches)\.wake",
         root / "volumes": "|".join([member, r"\..+\.lost", *disks]),
     }
     if settings.object_storage_url.startswith("file://"):
