@@ -402,3 +402,43 @@ def test_one_up_brings_an_extension_that_was_added_elsewhere(replicas: int) -> N
 
         with lakebase.connect() as connection:
             assert number(connection, "select count(*) from pg_am where amname = 'rum'") == 1
+
+
+@pytest.mark.promise("A running lakebase gets declared extensions, and a wrong name stops no other")
+def test_the_geocoder_is_created_without_rights_for_the_owners_functions_and_recovered(added: dict[str, str]) -> None:
+    """Regression: its script takes `search_path` from the start of the session, where it lacked `public`.
+
+    The script calls `soundex` for a varchar, so it prefers the owner's function to that of fuzzystrmatch.
+    """
+    with LocalLakebase(up=False, environment=added) as lakebase:
+        add(lakebase, "postgis")
+        lakebase.change(databases=app_with("postgis", "fuzzystrmatch"))
+        lakebase.up()
+        with lakebase.connect() as connection:
+            connection.execute("""
+                create function soundex(varchar) returns text immutable language plpgsql as $$
+                    begin assert current_user = 'app'; return public.soundex($1::text); end$$
+            """)
+
+        lakebase.declare(databases=app_with("postgis", "fuzzystrmatch", "postgis_tiger_geocoder"))
+
+        with lakebase.connect() as connection:
+            connection.execute("drop extension postgis_tiger_geocoder; drop function soundex(varchar)")
+        lakebase.declare(databases=app_with("postgis_tiger_geocoder"))
+        with lakebase.connect() as connection:
+            xid = str(value(connection, "select pg_current_xact_id()::text"))
+        lakebase.command("recover", "--database=app", "--trust-owners", "--before", xid, timeout_seconds=300)
+        with as_superuser(lakebase) as connection:
+            copy = str(value(connection, "select datname from pg_database where datname like 'app_%'"))
+        with psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary, copy)) as connection:
+            assert value(connection, "select name from tiger.state_lookup where abbrev = 'OH'") == "Ohio"
+
+
+@pytest.mark.promise("A running lakebase gets declared extensions, and a wrong name stops no other")
+def test_a_license_that_the_edition_of_timescaledb_lacks_is_named(added: dict[str, str]) -> None:
+    """Regression: `up` named only a missing file."""
+    with LocalLakebase(up=False, environment=added, parameters={"timescaledb.license": "timescale"}) as lakebase:
+        add(lakebase, "timescaledb")
+        lakebase.change(databases=app_with("timescaledb"))
+
+        assert "Apache edition: leave timescaledb.license out" in lakebase.up(check=False).stderr

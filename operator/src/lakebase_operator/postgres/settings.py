@@ -52,6 +52,12 @@ SAME_TEXT: Mapping[str, str] = {
 }
 """With these, a value has the same text in every session, and is read back from that text unchanged."""
 
+GEOCODER = "postgis_tiger_geocoder"
+GEOCODER_PATH = """(
+SELECT concat_ws(',', 'pg_catalog', string_agg(extnamespace::regnamespace::text, ','), 'pg_temp') FROM pg_extension
+WHERE extname IN ('postgis', 'fuzzystrmatch'))"""
+"""An SQL expression for the `search_path` that a session must start with to create `GEOCODER`, whose script ignores a SET."""
+
 
 def shield() -> str:
     """Returns the settings of the operator's own sessions, in the format of `PGOPTIONS`."""

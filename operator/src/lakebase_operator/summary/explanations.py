@@ -256,7 +256,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "EntryFailed": Explanation(
         "A role or database is not as the manifest declares it.",
-        "Correct its entry in the manifest or its password, add a missing extension, or change the role or database with SQL.",
+        "Correct what the message names: in the manifest, in a password or an installation, or with SQL.",
     ),
     # FaultTolerant
     "OneMachine": Explanation(

@@ -4,13 +4,15 @@ from collections.abc import Iterator
 from difflib import get_close_matches
 
 import psycopg
-from psycopg.sql import SQL, Identifier, Literal
+from psycopg.sql import SQL, Composed, Identifier, Literal
 
 from lakebase_operator.api.extension_needs import CRON, how_to_install, needs_of, with_required
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredExtension, Ensure
 from lakebase_operator.plan.roles_model import NOT_INSTALLED
-from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.connection import Connection, session
+from lakebase_operator.postgres.declare.as_owner import run_as
 from lakebase_operator.postgres.declare.declared_roles import error_text
+from lakebase_operator.postgres.settings import GEOCODER, GEOCODER_PATH, OPERATOR_SETTINGS
 
 TABLES_OF_EXTENSION = """
 SELECT nspname, relname, pg_get_userbyid(relowner) FROM pg_extension e
@@ -30,6 +32,7 @@ _REQUIRED = """
 SELECT unnest(requires) FROM pg_available_extensions e JOIN pg_available_extension_versions USING (name)
 WHERE name = %s AND version = default_version
 """
+_IS_OWNER = "SELECT 1 FROM pg_extension WHERE extname = %s AND pg_get_userbyid(extowner) = %s"
 _PRESENT = "SELECT nspname, extversion FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace WHERE extname = %s"
 
 
@@ -66,7 +69,7 @@ def ensure_extensions(connection: Connection, database: DeclaredDatabase) -> lis
             elif extension.ensure is Ensure.PRESENT:
                 _ensure_extension(connection, extension, database)
         except psycopg.Error as error:
-            problems.append(f'extension "{name}": {error_text(error)}')
+            problems.append(f'extension "{name}": {_explained(error)}')
             if connection.broken:
                 raise psycopg.OperationalError("; ".join(problems)) from error
     # The list is last, because a long message is cut off.
@@ -132,7 +135,11 @@ def _ensure_extension(connection: Connection, extension: DeclaredExtension, data
     if schema is not None and schema != present[0]:
         connection.execute(SQL("ALTER EXTENSION {} SET SCHEMA {}").format(name, Identifier(schema)))
     if version is not None and version != present[1]:
-        connection.execute(SQL("ALTER EXTENSION {} UPDATE TO {}").format(name, version))
+        update = SQL("ALTER EXTENSION {} UPDATE TO {}").format(name, version)
+        if extension.name == GEOCODER and connection.execute(_IS_OWNER, [GEOCODER, database.owner]).fetchone():
+            _run_geocoder_script(connection, database, update)
+        else:
+            connection.execute(update)
 
 
 def _create(connection: Connection, extension: DeclaredExtension, database: DeclaredDatabase) -> None:
@@ -143,8 +150,12 @@ def _create(connection: Connection, extension: DeclaredExtension, database: Decl
         schema = "public"
     options = ((SQL("SCHEMA {}"), schema), (SQL("VERSION {}"), extension.version))
     given = SQL(" ").join(option.format(Identifier(value)) for option, value in options if value is not None)
+    creation = SQL("CREATE EXTENSION {} {}").format(Identifier(extension.name), given)
+    if extension.name == GEOCODER:
+        _run_geocoder_script(connection, database, creation)
+        return
     with connection.transaction():
-        connection.execute(SQL("CREATE EXTENSION {} {}").format(Identifier(extension.name), given))
+        connection.execute(creation)
         _set_session_library(connection, extension.name, is_loaded=True)
         # The worker runs what these tables say, so only its own role may write them.
         if needs.owner_setting and database.owner and _setting(connection, needs.owner_setting) == database.owner:
@@ -153,3 +164,19 @@ def _create(connection: Connection, extension: DeclaredExtension, database: Decl
                 connection.execute(grant.format(Identifier(str(namespace), str(table)), Identifier(database.owner)))
     if needs.after_creation:
         connection.execute(needs.after_creation.encode())
+
+
+def _run_geocoder_script(connection: Connection, database: DeclaredDatabase, statement: Composed) -> None:
+    """The script's `search_path` has schemas in which it may find the owner's functions, so it runs as the owner."""
+    assert database.owner is not None, "only a database that is present has extensions"
+    ((path,),) = connection.execute(f"SELECT {GEOCODER_PATH}".encode()).fetchall()
+    with session(connection.info.dsn, database.name, {**OPERATOR_SETTINGS, "search_path": str(path)}) as own:
+        own.execute("SET search_path = pg_catalog, pg_temp")
+        run_as(own, database.owner, statement.as_string(own))
+
+
+def _explained(error: psycopg.Error) -> str:
+    """TimescaleDB names only the library that its setting asks for."""
+    if isinstance(error, psycopg.errors.UndefinedFile) and "timescaledb-tsl" in str(error):
+        return "this is its Apache edition: leave timescaledb.license out of spec.postgres.parameters"
+    return error_text(error)

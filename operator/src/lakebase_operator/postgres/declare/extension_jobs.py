@@ -1,16 +1,16 @@
 """Makes the scheduled jobs of extensions inactive in a database that has started from the pages of another one."""
 
 import logging
-import uuid
 from collections.abc import Callable, Iterator
 from functools import partial
 
 import psycopg
-from psycopg.sql import SQL, Identifier, Literal
+from psycopg.sql import Identifier
 
 from lakebase_operator.api.extension_needs import CRON, NEEDS, Jobs
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.declare.as_owner import run_as
 from lakebase_operator.postgres.declare.declared_extensions import TABLES_OF_EXTENSION
 from lakebase_operator.postgres.declare.declared_roles import error_text
 from lakebase_operator.resources.preloads import listed_in
@@ -21,19 +21,6 @@ _log = logging.getLogger("lakebase.operator")
 _DATABASES = """
 SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2
 AND (datname = current_setting('cron.database_name', true) OR %s AND NOT datistemplate)
-"""
-# REFRESH runs as the view's owner, and lets no code return to the superuser, as it could after SET ROLE.
-_AS_OWNER = """
-SET LOCAL transaction_timeout = '20s';
-SET LOCAL session_replication_role = replica;
-CREATE SCHEMA {schema};
-GRANT USAGE ON SCHEMA {schema} TO {owner};
-CREATE FUNCTION {schema}.run() RETURNS void LANGUAGE sql AS {statement};
-GRANT EXECUTE ON FUNCTION {schema}.run() TO {owner};
-CREATE MATERIALIZED VIEW {schema}.result AS SELECT {schema}.run()::text WITH NO DATA;
-ALTER MATERIALIZED VIEW {schema}.result OWNER TO {owner};
-REFRESH MATERIALIZED VIEW {schema}.result;
-DROP SCHEMA {schema} CASCADE
 """
 
 
@@ -79,14 +66,14 @@ def _updates(connection: Connection, name: str, jobs: Jobs, *, is_copy: bool) ->
 
 def _stop_as_owner(connect: Callable[[], Connection], name: str, update: str, owner: str) -> None:
     """Any user may create pg_partman, and then change its table. That must not run as a superuser, or keep a copy closed."""
-    schema = Identifier(f"lakebase_{uuid.uuid4().hex}")
     with connect() as connection:
         database = connection.info.dbname
         try:
             with connection.transaction():
                 connection.execute(
-                    SQL(_AS_OWNER).format(schema=schema, owner=Identifier(owner), statement=Literal(update))
+                    "SET LOCAL transaction_timeout = '20s'; SET LOCAL session_replication_role = replica"
                 )
+                run_as(connection, owner, update)
         except psycopg.Error as error:
             # After the loss of the server, the next statement of the first start fails, and all of it is repeated.
             _log.warning("the jobs of %s stay active in the database %s: %s", name, database, error_text(error))

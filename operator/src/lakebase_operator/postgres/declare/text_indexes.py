@@ -9,9 +9,9 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager, nullcontext
 
 import psycopg
-from psycopg.sql import SQL, Identifier, Literal
 
 from lakebase_operator.postgres.connection import DATABASES, Connection, DeclarationRefused
+from lakebase_operator.postgres.declare.as_owner import run_as
 from lakebase_operator.postgres.inspect.collations import OUTDATED, REFRESH_VERSIONS
 from lakebase_operator.postgres.inspect.upgraded_text import CHANGED
 
@@ -58,7 +58,7 @@ def rebuild(connection: Connection, *, is_upgraded: bool = False) -> None:
     with _locked(connection, indexes) if len(indexes) <= _LOCKED_INDEXES_MAX else nullcontext():
         for column, owner, statement in changed.get("columns", ()):
             with _refusing(connection, f"the generated column {column}"):
-                _run_as(connection, owner, statement)
+                run_as(connection, owner, statement)
         for index in indexes:
             with _refusing(connection, f"the index {index}"):
                 connection.execute(f"REINDEX INDEX {index}".encode())
@@ -89,21 +89,6 @@ def _refusing(connection: Connection, what: str) -> Generator[None]:
         ) from error
 
 
-def _run_as(connection: Connection, role: str, statement: str) -> None:
-    """Refreshing a materialized view runs its query as its owner, who cannot leave that role as after SET ROLE."""
-    script = SQL("""
-        CREATE SCHEMA {schema};
-        CREATE FUNCTION {schema}.run() RETURNS int LANGUAGE sql AS {body};
-        GRANT EXECUTE ON FUNCTION {schema}.run() TO {role};
-        CREATE MATERIALIZED VIEW {schema}.once AS SELECT {schema}.run() WITH NO DATA;
-        ALTER MATERIALIZED VIEW {schema}.once OWNER TO {role};
-        REFRESH MATERIALIZED VIEW {schema}.once;
-        DROP SCHEMA {schema} CASCADE
-    """)
-    schema, body = Identifier(_unused_name()), Literal(f"{statement}; SELECT 1")
-    connection.execute(script.format(schema=schema, body=body, role=Identifier(role)))
-
-
 def _check_partitions(connection: Connection, partitioned: list[str]) -> None:
     """Queries miss a row that lies outside the bounds of its partition.
 
@@ -111,7 +96,7 @@ def _check_partitions(connection: Connection, partitioned: list[str]) -> None:
     """
     for partition, bounds in connection.execute(_PARTITIONS, [partitioned]).fetchall():
         with connection.transaction(force_rollback=True):
-            index = _unused_name()
+            index = f"lakebase_{secrets.token_hex(8)}"
             connection.execute(f"CREATE INDEX {index} ON {partition} ((1)) WHERE NOT ({bounds})".encode())
             misplaced = _value(connection, f"SELECT reltuples::bigint FROM pg_class WHERE relname = '{index}'")
         if int(misplaced) > 0:
@@ -119,10 +104,6 @@ def _check_partitions(connection: Connection, partitioned: list[str]) -> None:
                 f"the rules for text have changed, and {misplaced} rows of {partition} in the database "
                 f"{connection.info.dbname} now belong in another partition: move them there, as the superuser"
             )
-
-
-def _unused_name() -> str:
-    return f"lakebase_{secrets.token_hex(8)}"
 
 
 def _value(connection: Connection, query: str) -> str:

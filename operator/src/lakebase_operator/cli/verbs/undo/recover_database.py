@@ -8,9 +8,9 @@ import secrets
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import IO
 
 from lakebase_operator.cli.person import Person
@@ -20,7 +20,9 @@ from lakebase_operator.cli.verbs.undo.effect import Effect, explained
 from lakebase_operator.cli.verbs.undo.hypertables import HAS_TIMESCALE, detach_referrers, unschedule_jobs
 from lakebase_operator.cli.verbs.undo.pasting import pasteable
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, readable
+from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.postgres.psql import Database, Session, failure, identifier, literal, superuser_at
+from lakebase_operator.postgres.settings import GEOCODER, GEOCODER_PATH, SUPERUSER_SETTINGS, as_options
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed, names_text
 
@@ -68,6 +70,8 @@ class _Additions:
     function than it had.
     """
     foreign_keys: str
+    at_start: Mapping[str, str]
+    """The settings that the loading session starts with."""
 
 
 def recover_database(
@@ -105,7 +109,7 @@ def recover_database(
                 settings = application_settings(inside, owner, trusts_owners=True)
                 # Otherwise TimescaleDB would take the dump's chunks for tables that a user alters.
                 restoring = "SET timescaledb.restoring = on;\n" * inside.holds(HAS_TIMESCALE)
-                additions = _Additions(restoring, settings, "".join(detach_referrers(inside)))
+                additions = _Additions(restoring, settings, "".join(detach_referrers(inside)), _at_start(inside))
             effect.text = f"{UNCHANGED} The copy was not finished: if a database {unfinished} remains, drop it."
             _load(then, now, live, unfinished, additions)
         effect.text = (
@@ -152,12 +156,20 @@ def _finishing(live: Session, original: _Original, database: str, name: str) -> 
     yield from (f"  {pasteable(f'ALTER DATABASE {identifier(name)} {change}')};" for change in changes)
 
 
+def _at_start(inside: Session) -> Mapping[str, str]:
+    """A dump empties its `search_path` at once, and creates extensions before any function of an owner."""
+    paths = inside.texts(f"SELECT {GEOCODER_PATH} FROM pg_extension WHERE extname = {literal(GEOCODER)}")
+    return {**SUPERUSER_SETTINGS, "search_path": paths[0]} if paths else SUPERUSER_SETTINGS
+
+
 def _load(then: PrimaryShell, now: PrimaryShell, live: Session, database: str, additions: _Additions) -> None:
     """Creates the database from its dump, and drops it after an error."""
+    conninfo = make_conninfo(live.database.conninfo, options=as_options(additions.at_start))
+    destination = replace(live.database, conninfo=conninfo)
 
     def attempt(preamble: str) -> None:
         try:
-            _pipe_dump(then, superuser_at(then, database, PAST), now, live.database, preamble)
+            _pipe_dump(then, superuser_at(then, database, PAST), now, destination, preamble)
             if additions.foreign_keys:
                 with connect(now, database, live.side) as inside:
                     inside.run(additions.foreign_keys)
