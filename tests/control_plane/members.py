@@ -53,6 +53,8 @@ class Members:
         """Pairs of a compute and a safekeeper."""
         self.held: set[str] = set()
         """Members whose machines stay down: the platform does not start them."""
+        self.set_back: set[str] = set()
+        """Safekeepers whose disks a test has set back."""
         self.broken: set[str] = set()
         """Branches whose computes never finish starting."""
         self.nodes = Nodes()

@@ -37,6 +37,11 @@ class WriterRules:
         self._finished: dict[str, int] = {}
         self._unhealthy_ms: dict[str, int] = {}
 
+    def forget_commits(self) -> None:
+        """Lets a later writer lack the commits so far: a person has given them up."""
+        self.acknowledged.clear()
+        self._terms.clear()
+
     def note_health(self, now: int) -> None:
         """Records which computes are not a primary with a quorum."""
         for agent in self.members.agents.values():

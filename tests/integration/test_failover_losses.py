@@ -246,6 +246,40 @@ def logs(lakebase: LocalLakebase) -> str:
     return "".join(log.read_text(errors="replace") for log in lakebase.directory.root.glob("*/*/log"))
 
 
+@pytest.mark.promise("A safekeeper whose disk was set back decides no failover, and is replaced")
+def test_a_safekeeper_from_a_snapshot_is_not_counted_and_is_replaced(lakebase: LocalLakebase) -> None:
+    """With one other safekeeper it is a majority that may lack commits which only the third has."""
+    before = lakebase.status()
+    reverted, away = before.safekeepers[0], before.safekeepers[1].name
+    supervisor, snapshot = lakebase.directory.supervisor, lakebase.root / "snapshot"
+    with lakebase.connect() as connection:
+        connection.execute("create table if not exists t (i int)")
+        end(lakebase, [reverted.name])
+        shutil.copytree(lakebase.directory.volume(reverted.name), snapshot)
+        let_follow(lakebase, reverted.name, connection)
+        # A safekeeper learns of a commit with the next message.
+        let_follow(lakebase, reverted.name, connection)
+        rows = number(connection, "select count(*) from t")
+    lakebase.settled()
+    end(lakebase, [away])
+    lakebase.wait_status("the silence", lambda s: s.members.safekeepers == "2/3")
+    end(lakebase, [reverted.name, before.primary])
+    shutil.rmtree(lakebase.directory.volume(reverted.name))
+    snapshot.rename(lakebase.directory.volume(reverted.name))
+
+    supervisor.release(reverted.name)
+    lakebase.wait_status("a failover", lambda s: s.term > before.term)
+    hold(2)
+    waiting = lakebase.status()
+    assert (waiting.failovers, bool(waiting.reason("SafekeeperSetBack"))) == (before.failovers, True)
+
+    supervisor.release(away)
+    supervisor.release(before.primary)
+    wait_replaced(lakebase, before, reverted)
+    with lakebase.connect() as connection:
+        assert number(connection, "select count(*) from t") == rows
+
+
 @pytest.mark.promise("A failover stops for a person if the log ends below a reported commit")
 def test_a_log_that_ends_below_a_commit_stops_the_failover(lakebase: LocalLakebase) -> None:
     """Two of three safekeepers were restored from old copies, and lack commits that clients have. The operator must not promote a
@@ -253,7 +287,7 @@ def test_a_log_that_ends_below_a_commit_stops_the_failover(lakebase: LocalLakeba
     """
     first, second, third = (grant.name for grant in lakebase.status().safekeepers)
     with lakebase.connect() as connection:
-        connection.execute("create table t (i int)")
+        connection.execute("create table if not exists t (i int)")
         end(lakebase, [first])
         copies = {name: lakebase.root / f"copy-of-{name}" for name in (first, second)}
         shutil.copytree(lakebase.directory.volume(first), copies[first])

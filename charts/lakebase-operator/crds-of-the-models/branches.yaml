@@ -1113,6 +1113,28 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              safekeeperMarks:
+                items:
+                  description: What a safekeeper's disk was seen to have of a log. If it has less later, it was set back, as by a snapshot.
+                  properties:
+                    branch:
+                      type: string
+                    disk:
+                      type: string
+                    term:
+                      type: integer
+                      format: int64
+                    lsn:
+                      description: The end of its committed WAL; while it is in doubt, the position up to which it has to catch up.
+                      type: string
+                    isInDoubt:
+                      description: It was set back, and no primary has filled its log since.
+                      type: boolean
+                    wasSetBack:
+                      type: boolean
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
               endOfLog:
                 description: 'With `PagesAheadOfLog`: the end of the safekeepers'' WAL. An export as of this position has every commit.'
                 type: string

@@ -84,6 +84,19 @@ class SafekeeperGrant(OperatorModel):
     """It has run on two nodes with the same disk, so a drain of its node need not end a sleep."""
 
 
+class SafekeeperMark(OperatorModel):
+    """What a safekeeper's disk was seen to have of a log. If it has less later, it was set back, as by a snapshot."""
+
+    branch: str
+    disk: str
+    term: int = 0
+    lsn: str = "0/0"
+    """The end of its committed WAL; while it is in doubt, the position up to which it has to catch up."""
+    is_in_doubt: bool = Field(default=False, exclude_if=lambda value: not value)
+    """It was set back, and no primary has filled its log since."""
+    was_set_back: bool = Field(default=False, exclude_if=lambda value: not value)
+
+
 class ConfigurationMember(OperatorModel):
     """A safekeeper in a membership configuration."""
 
@@ -568,6 +581,7 @@ class ClusterStatus(Grants):
     last_request: str = ""
     """Identifier of the last request that was accepted or refused."""
     refusal: Refusal | None = None
+    safekeeper_marks: tuple[SafekeeperMark, ...] = Field(default=(), exclude_if=lambda value: not value)
     end_of_log: str = ""
     """With `PagesAheadOfLog`: the end of the safekeepers' WAL. An export as of this position has every commit."""
     conditions: tuple[Condition, ...] = ()

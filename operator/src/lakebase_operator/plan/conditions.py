@@ -43,6 +43,7 @@ from lakebase_operator.plan.core.postgres_check import failure
 from lakebase_operator.plan.core.quorum import NOBODY, Log, all_members, are_safekeepers_on_demand, observe_log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.core.seal import why_start_waits
+from lakebase_operator.plan.core.set_back_disks import doubt_text
 from lakebase_operator.plan.model import (
     NAME_TAKEN,
     DeclareDatabase,
@@ -401,6 +402,8 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
             "or the lakebase was copied while it was running"
         )
         yield "PagesAheadOfLog", text
+    if text := doubt_text(draft):
+        yield "SafekeeperSetBack", text
     optional = moving(draft)
     for name, member in sorted(observed.members.items()):
         if name in optional or ROLES[member.role].is_optional:

@@ -42,6 +42,7 @@ from lakebase_operator.plan.core.postgres_check import POSTGRES_CHECK
 from lakebase_operator.plan.core.progress import note_progress
 from lakebase_operator.plan.core.quorum import Log, observe_log
 from lakebase_operator.plan.core.requests import pending_request, refuse
+from lakebase_operator.plan.core.set_back_disks import judge_marks, note_marks
 from lakebase_operator.plan.core.storage_costs import note_history
 from lakebase_operator.plan.model import Observed, Plan, RemoveMember, RequestKind
 from lakebase_operator.plan.operations.backup.runs import keep_backups
@@ -128,6 +129,7 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
     note_crashes(draft)
     note_migrations(draft)
     describe(draft, REPORTERS)
+    note_marks(draft)
     own = check(draft.observed, draft.finish())
     return own if draft.granted else replace(own, steps=(*draft.steps_of_successor, *own.steps))
 
@@ -140,6 +142,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield drop_outdated_restore, Kind.MAIN, None
     yield adopt, Kind.ANY, None
     yield adopt_stored_map, Kind.ANY, None
+    yield judge_marks, Kind.WITH_STATUS, None
     yield keep_addresses, Kind.ANY, None
     # The writer comes next, since clients wait for it.
     yield drive_handover, Kind.MAIN, Work.USE_LOG

@@ -410,6 +410,10 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Wait: a missing one is restarted or replaced automatically. The logs may say why it stopped:",
         "logs",
     ),
+    "SafekeeperSetBack": Explanation(
+        f"The disk of one of the {_SAFEKEEPERS} was set back to an earlier state, as by a snapshot.",
+        'Make sure that the other safekeepers run. If one is gone for good, see "Disaster recovery" in the manual.',
+    ),
     "DiskFailed": Explanation(
         f"The disk of one of the {_SAFEKEEPERS} has failed. The other safekeepers have copies of its WAL.",
         "Check that disk.",

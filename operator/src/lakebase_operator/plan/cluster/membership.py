@@ -28,6 +28,7 @@ from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members, is_majority, registered_generations
 from lakebase_operator.plan.core.reporter import Reporter
+from lakebase_operator.plan.core.set_back_disks import is_kept_out, was_set_back
 from lakebase_operator.plan.model import CreateLog, ObservedMember, RemoveMember, SetMembership
 from lakebase_operator.plan.reports import LogReport, SafekeeperReport
 from lakebase_operator.resources.site import Port, Role
@@ -63,8 +64,9 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
     _remove_former_members(draft, log, present)
     members = [grant for grant in stored.safekeepers if _is_in(present.members, grant)]
     lost = [grant for grant in members if _is_lost(draft, grant)]
-    # Silent members are replaced last, since they may come back.
+    # Silent members are replaced later, since they may come back. One that was set back may be needed for their replacement.
     lost += [grant for grant in members if grant not in lost and _stays_away(draft, grant)]
+    lost += [grant for grant in members if grant not in lost and was_set_back(draft, grant)]
     joining = [grant for grant in stored.safekeepers if not _is_listed(stored.membership, grant)]
     is_as_declared = not lost and len(present.members) == draft.spec.safekeepers.count
     if joining and joining[0].is_moving:
@@ -91,7 +93,7 @@ def is_change_due(draft: Draft) -> bool:
     stored, present = draft.stored, draft.stored.membership
     if present is None or present.new_members is not None:
         return True
-    if any(_is_lost(draft, grant) or _stays_away(draft, grant) for grant in stored.safekeepers):
+    if any(_is_lost(draft, it) or _stays_away(draft, it) or was_set_back(draft, it) for it in stored.safekeepers):
         return True
     if draft.borrows:
         return bool(lent_safekeepers(draft)) and not has_lenders_members(stored, draft.lender)
@@ -224,7 +226,7 @@ def _finish_joint(draft: Draft, log: Log, joint: Configuration) -> None:
     # may have formed a quorum with a silent one, and hold the last copy of some commits. The writer spreads that configuration.
     is_old = any(acceptor.log.configuration.generation > joint.generation for acceptor in log.acceptors.values())
     is_gone = any(
-        is_disk_lost(draft, grant) or _stays_away(draft, grant) or _cannot_join(draft, grant) for grant in added_grants
+        _is_disk_gone(draft, grant) or _stays_away(draft, grant) or _cannot_join(draft, grant) for grant in added_grants
     )
     lent = lent_safekeepers(draft) if draft.borrows else ()
     # The lakebase replaces a lost safekeeper at once, while the plan of a branch sees only its silence.
@@ -310,15 +312,16 @@ def _is_needless(
 
 
 def _begin_replacement(draft: Draft, log: Log, present: Configuration, lost: SafekeeperGrant) -> None:
-    """Grants a new safekeeper in place of a lost or long-silent one, if the others are a quorum without that one."""
+    """Grants a new safekeeper in place of a lost, long-silent or set-back one, if the others are a quorum without that one."""
     if not _is_quorum_without(log, present, lost):
         draft.wait(f"safekeepers: replacing {lost.name} waits for the others, since too few of them work without it")
         return
-    is_away = not _is_lost(draft, lost)
+    is_away = not _is_lost(draft, lost) and _stays_away(draft, lost)
     grant = _next_safekeeper(draft).but(is_stand_in=is_away)
     draft.grant(safekeepers=(*draft.stored.safekeepers, grant))
     silence = format_duration(draft.spec.safekeepers.replace_after)
-    why = f"has not answered for {silence}" if is_away else "lost its disk"
+    why = "lost its disk" if _is_lost(draft, lost) else "was set back to an earlier state"
+    why = f"has not answered for {silence}" if is_away else why
     draft.event("SafekeeperLost", f"{lost.name} {why}: {grant.name} takes its place", warning=True)
 
 
@@ -377,6 +380,11 @@ def as_member(draft: Draft, grant: SafekeeperGrant) -> ConfigurationMember:
 
 
 def is_disk_lost(draft: Draft, grant: SafekeeperGrant) -> bool:
+    """Whether the safekeeper is not started, since its disk is lost: for good, or to the election that is under way."""
+    return _is_disk_gone(draft, grant) or is_kept_out(draft, grant)
+
+
+def _is_disk_gone(draft: Draft, grant: SafekeeperGrant) -> bool:
     """Whether the safekeeper's disk is gone for good: the platform has none, the report names another, or it keeps failing."""
     if not grant.disk:
         return False
@@ -390,7 +398,7 @@ def is_disk_lost(draft: Draft, grant: SafekeeperGrant) -> bool:
 def _is_lost(draft: Draft, grant: SafekeeperGrant) -> bool:
     """Whether a member's copy of the log is gone: its disk is lost, or does not have the log."""
     report = draft.safekeeper(grant.name)
-    return is_disk_lost(draft, grant) or (report is not None and _has_lost_log(draft, report))
+    return _is_disk_gone(draft, grant) or (report is not None and _has_lost_log(draft, report))
 
 
 def _stays_away(draft: Draft, grant: SafekeeperGrant) -> bool:

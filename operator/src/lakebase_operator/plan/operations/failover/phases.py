@@ -29,6 +29,7 @@ from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members, is_majority
 from lakebase_operator.plan.core.requests import displace_request, pending_request
 from lakebase_operator.plan.core.seal import awaits_stream
+from lakebase_operator.plan.core.set_back_disks import holds_up_election, in_doubt
 from lakebase_operator.plan.model import Fence, FenceReply, PointEndpoints, RequestKind
 from lakebase_operator.plan.operations.failover.detection import agree, signals_of
 from lakebase_operator.plan.operations.failover.retarget import retarget
@@ -42,6 +43,8 @@ def drive_failover(draft: Draft, log: Log) -> None:
     """Plans the steps of the current phase, and moves to the next phase when they have taken effect."""
     failover = draft.stored.failover
     if failover is None:
+        return
+    if in_doubt(draft) and not failover.accept_lost_commits and _accept_loss(draft, failover):
         return
     if not log.majority_answers():
         what = "start" if failover.topic is Topic.START else f"failover to {failover.target}"
@@ -150,6 +153,10 @@ def _end_of_log(draft: Draft, log: Log, failover: FailoverState, answers: tuple[
     end_of_log = parse_lsn(last.flush_lsn)
     highest = max(highest_commit_lsn_seen(draft, log), parse_lsn(failover.highest_commit_lsn_seen))
     is_below = end_of_log < highest and not failover.accept_lost_commits
+    if not is_below and holds_up_election(draft, log, answers):
+        names = ", ".join(grant.name for grant in in_doubt(draft))
+        draft.wait(f"waits until the safekeepers have the end of the log without {names}", failover.topic)
+        return
     phase = FailoverPhase.STOPPED if is_below else FailoverPhase.PROMOTE
     if phase is failover.phase and last.flush_lsn == failover.end_of_log:
         return
@@ -171,13 +178,7 @@ def _end_of_log(draft: Draft, log: Log, failover: FailoverState, answers: tuple[
 
 def _stopped(draft: Draft, log: Log, failover: FailoverState) -> None:
     """Waits for a safekeeper that has the missing WAL, or for a request that accepts its loss."""
-    if (request := pending_request(draft, RequestKind.FAILOVER)) and request.accept_lost_commits:
-        displace_request(draft, "a later request has taken the change over, and accepts the loss of commits")
-        draft.grant(
-            last_request=request.id,
-            failover=failover.but(phase=FailoverPhase.FENCE, accept_lost_commits=True, request=request.id),
-        )
-        draft.event("LostCommitsAccepted", "a person gave up the commits behind the end of the log", warning=True)
+    if _accept_loss(draft, failover):
         return
     missing = [
         f"member {member.member}" for member in all_members(log.configuration) if member.disk not in log.acceptors
@@ -186,6 +187,20 @@ def _stopped(draft: Draft, log: Log, failover: FailoverState) -> None:
         f"failover: the log ends at {failover.end_of_log}, below the commit {failover.highest_commit_lsn_seen}; "
         f"bring back {', '.join(missing) or 'the safekeeper that has it'}, or ask for a failover that accepts the loss"
     )
+
+
+def _accept_loss(draft: Draft, failover: FailoverState) -> bool:
+    """Takes up a request that accepts the loss of commits, and returns whether there is one."""
+    request = pending_request(draft, RequestKind.FAILOVER)
+    if request is None or not request.accept_lost_commits:
+        return False
+    displace_request(draft, "a later request has taken the change over, and accepts the loss of commits")
+    phase = FailoverPhase.FENCE if failover.phase is FailoverPhase.STOPPED else failover.phase
+    draft.grant(
+        last_request=request.id, failover=failover.but(phase=phase, accept_lost_commits=True, request=request.id)
+    )
+    draft.event("LostCommitsAccepted", "a person gave up the commits behind the end of the log", warning=True)
+    return True
 
 
 def _promote(draft: Draft, failover: FailoverState) -> None:
@@ -238,6 +253,7 @@ def _switch(draft: Draft, failover: FailoverState) -> None:
     milliseconds["detect"] = failover.detect_ms
     milliseconds["total"] = max(0, draft.observed.now_ms - failover.started_ms) + failover.detect_ms
     is_nothing_lost = parse_lsn(failover.end_of_log) >= parse_lsn(failover.highest_commit_lsn_seen)
+    is_nothing_lost &= not (failover.accept_lost_commits and in_doubt(draft))
     finished = FailoverRecord(
         cause=failover.cause,
         signals=failover.signals,
