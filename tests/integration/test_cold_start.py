@@ -79,7 +79,7 @@ def test_a_prepared_transaction_can_be_committed(shared: SharedCluster) -> None:
             assert value(connection, "select count(*) from pg_prepared_xacts") == 0
 
 
-@pytest.mark.promise("A sequence that was not just copied or rewritten never returns a value twice")
+@pytest.mark.promise("A sequence never returns a value twice")
 def test_sequences_never_go_back(shared: SharedCluster) -> None:
     """A sequence may skip the 32 values that PostgreSQL logs ahead, but must not return a value twice."""
     with shared.turn():
@@ -95,13 +95,10 @@ def test_sequences_never_go_back(shared: SharedCluster) -> None:
                 last = following
 
 
-@pytest.mark.parametrize("end", ["kill_after_setval", "clean_stop"])
-def test_copied_and_rewritten_sequences_need_setval_or_a_clean_stop(shared: SharedCluster, end: str) -> None:
-    """PostgreSQL keeps `log_cnt` when it copies or rewrites a sequence, and so returns values that no record covers.
-
-    The statement with `setval` is the manual's cure.
-    """
-    cure = "select setval(format('%I.%I', schemaname, sequencename), last_value) from pg_sequences"
+@pytest.mark.promise("A sequence never returns a value twice")
+@pytest.mark.parametrize("end", ["kill", "clean_stop"])
+def test_copied_and_rewritten_sequences_repeat_no_value(shared: SharedCluster, end: str) -> None:
+    """PostgreSQL keeps `log_cnt` when it copies or rewrites a sequence, and so returns values that no record covers."""
     names = ("copied", "started", "logged")
     with shared.turn():
         writer = shared.primary()
@@ -114,8 +111,6 @@ def test_copied_and_rewritten_sequences_need_setval_or_a_clean_stop(shared: Shar
             copy.execute("create sequence started; create unlogged sequence logged; create sequence unused")
             copy.execute("select nextval('started'), nextval('logged')")
             copy.execute("alter sequence started start 1; alter sequence logged set logged")
-            if end == "kill_after_setval":
-                copy.execute(cure)
             for name in names:
                 copy.execute(f"create table {name}_ids as select nextval('{name}') from generate_series(1, 5)".encode())
             copy.execute("begin; alter sequence started restart; select nextval('started'); rollback")
@@ -131,6 +126,36 @@ def test_copied_and_rewritten_sequences_need_setval_or_a_clean_stop(shared: Shar
         with writer.connect() as connection:
             connection.execute("drop database seeded")
             connection.execute(f"drop database {end}".encode())
+
+
+@pytest.mark.promise("A copied database has all pages of its template, also after a cold start")
+def test_copy_keeps_pages_that_have_data_in_their_free_space(shared: SharedCluster) -> None:
+    """Regression: PostgreSQL logs a copied page without the bytes between `pd_lower` and `pd_upper`. The copy lost its visibility
+    maps and BRIN's range maps, and an index of an extension found no rows.
+    """
+    contents = """select array[md5(substr(get_raw_page('t', 'vm', 0), 25)), md5(substr(get_raw_page('t_i', 1), 25)),
+        md5(substr(get_raw_page('pg_proc', 'vm', 0), 25)), (select count(*)::text from pg_visibility('t') where all_visible)]"""
+    with shared.turn():
+        writer = shared.primary()
+        with writer.connect() as connection:
+            connection.execute("create database original")
+            with writer.connect("original") as original:
+                original.execute("create extension pageinspect; create extension pg_visibility")
+                original.execute("create table t as select generate_series(1, 10000) i")
+                original.execute("create index t_i on t using brin (i) with (pages_per_range = 1)")
+                original.execute("create unlogged table u as table t; create index on u using brin (i)")
+                original.execute("vacuum freeze analyze")
+                expected = value(original, contents)
+            connection.execute("create database copied template original")
+
+        writer = shared.cold_start()
+
+        with writer.connect("copied") as copied:
+            assert value(copied, contents) == expected
+            assert number(copied, "select count(*) from pg_visibility('t') where all_visible") > 0
+        with writer.connect() as connection:
+            connection.execute("drop database original")
+            connection.execute("drop database copied")
 
 
 # How a sequence is declared and used, and the value that PostgreSQL returns next after a clean restart.

@@ -16,7 +16,7 @@
 //! `handover.rs` (clients' connections), `backend.rs`, `running_transactions.rs`, `shared_buffers.rs` and `activity.rs`
 //! (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `pooled.rs` (the settings of the pooler's clients),
 //! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `sequences.rs` (a clean stop),
-//! `skipped_replay.rs` and `free_space.rs` (replicas), `init_forks.rs` (unlogged indexes), `slow_disk.rs` (dropped writes),
+//! `skipped_replay.rs` and `free_space.rs` (replicas), `new_relations.rs` (gaps in WAL), `slow_disk.rs` (dropped writes),
 //! `dropped_wal.rs` (WAL that is not on the disk), `receiver_replies.rs` (fewer messages of a replica),
 //! `custom_wal.rs` (WAL of extensions), `wal_budget.rs` and `temporary.rs` (the budgets of the disk), `trust.rs` (start).
 #![deny(unsafe_code)]
@@ -41,11 +41,11 @@ mod guard;
 mod handover;
 #[cfg(not(test))]
 mod hooks;
-mod init_forks;
 pub mod lease;
 #[cfg(not(test))]
 mod mirror_session;
 mod names;
+mod new_relations;
 mod open_relation;
 mod own_commit;
 mod page;
@@ -95,7 +95,7 @@ extern "C" fn start(argument_count: core::ffi::c_int, arguments: *const *mut cor
             pooled::prepare();
             skipped_replay::prepare();
             free_space::prepare();
-            init_forks::prepare();
+            new_relations::prepare();
             slru::prepare();
             mirror_session::prepare();
             custom_wal::prepare();

@@ -10,9 +10,9 @@ use core::{
     mem::transmute,
     ops::Range,
     ptr::null_mut,
-    sync::atomic::{AtomicPtr, Ordering::Relaxed},
+    sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed},
 };
-use vfs_abi::blocks::BLOCK_BYTES;
+use vfs_abi::{blocks::BLOCK_BYTES, transit::PageBytes};
 
 /// `MAIN_FORKNUM`, `FSM_FORKNUM`, `VISIBILITYMAP_FORKNUM` and `INIT_FORKNUM`.
 pub const MAIN_FORK: c_int = 0;
@@ -22,8 +22,9 @@ pub const INIT_FORK: c_int = 3;
 /// Bytes of a page's header, and the place of `pd_upper`, which is 0 in a new page.
 pub const PAGE_HEADER: usize = 24;
 pub const UPPER: usize = 14;
-/// `RBM_NORMAL` and `RBM_ZERO_ON_ERROR`; `BUFFER_LOCK_SHARE` and `BUFFER_LOCK_EXCLUSIVE`; `INVALID_PROC_NUMBER`.
+/// `RBM_NORMAL`, `RBM_ZERO_AND_LOCK` and `RBM_ZERO_ON_ERROR`; `BUFFER_LOCK_SHARE` and `BUFFER_LOCK_EXCLUSIVE`; `INVALID_PROC_NUMBER`.
 const NORMAL: c_int = 0;
+const ZERO_AND_LOCK: c_int = 1;
 pub const ZERO_ON_ERROR: c_int = 3;
 pub const SHARE: c_int = 1;
 pub const EXCLUSIVE: c_int = 2;
@@ -51,6 +52,9 @@ pub struct Relation {
 /// PostgreSQL's variables and functions for pages.
 pub struct Buffers {
     pages: &'static AtomicPtr<u8>,
+    critical_sections: &'static AtomicU32,
+    describe: unsafe extern "C" fn(Locator) -> *mut Relation,
+    free: unsafe extern "C" fn(*mut Relation),
     open: unsafe extern "C" fn(Locator, c_int) -> *mut c_void,
     exists: unsafe extern "C" fn(*mut c_void, c_int) -> bool,
     length: unsafe extern "C" fn(*mut c_void, c_int) -> u32,
@@ -61,6 +65,7 @@ pub struct Buffers {
     mark_dirty: unsafe extern "C" fn(c_int),
     release: unsafe extern "C" fn(c_int),
     log: unsafe extern "C" fn(*mut Relation, c_int, u32, u32, bool),
+    log_buffer: unsafe extern "C" fn(c_int, bool) -> u64,
 }
 
 /// A relation that is not temporary, and whose files no other process shortens.
@@ -80,6 +85,9 @@ impl Buffers {
         unsafe {
             Some(Buffers {
                 pages: AtomicPtr::from_ptr(symbol(c"BufferBlocks")?.cast()),
+                critical_sections: AtomicU32::from_ptr(symbol(c"CritSectionCount")?.cast()),
+                describe: transmute(symbol(c"CreateFakeRelcacheEntry")?),
+                free: transmute(symbol(c"FreeFakeRelcacheEntry")?),
                 open: transmute(symbol(c"smgropen")?),
                 exists: transmute(symbol(c"smgrexists")?),
                 length: transmute(symbol(c"smgrnblocks")?),
@@ -90,6 +98,7 @@ impl Buffers {
                 mark_dirty: transmute(symbol(c"MarkBufferDirty")?),
                 release: transmute(symbol(c"UnlockReleaseBuffer")?),
                 log: transmute(symbol(c"log_newpage_range")?),
+                log_buffer: transmute(symbol(c"log_newpage_buffer")?),
             })
         }
     }
@@ -99,9 +108,33 @@ impl Buffers {
     pub unsafe fn of(&self, relation: *mut Relation, ring: *mut c_void) -> OpenRelation<'_> {
         OpenRelation { buffers: self, relation, ring }
     }
+
+    /// Calls `action` with a relation of any database, as `smgrDoPendingSyncs` (storage.c) opens it.
+    ///
+    /// # Safety
+    /// The relation is as [`OpenRelation`] says. If it is unlogged, `action` reads only its init fork.
+    pub unsafe fn with_relation(&self, locator: Locator, ring: *mut c_void, action: impl FnOnce(OpenRelation<'_>)) {
+        // SAFETY: promised by the caller.
+        unsafe {
+            let relation = (self.describe)(locator);
+            action(self.of(relation, ring));
+            (self.free)(relation);
+        }
+    }
+
+    /// The page of a shared buffer.
+    fn page_of(&self, buffer: c_int) -> *mut u8 {
+        self.pages.load(Relaxed).wrapping_add((buffer - 1) as usize * BLOCK_BYTES as usize)
+    }
 }
 
 impl OpenRelation<'_> {
+    /// Whether a fork exists.
+    pub fn has(self, fork: c_int) -> bool {
+        // SAFETY: the relation is open.
+        unsafe { (self.buffers.exists)((self.buffers.open)((*self.relation).locator, NO_BACKEND), fork) }
+    }
+
     /// The blocks of a fork; 0 if it does not exist.
     pub fn length(self, fork: c_int) -> u32 {
         // SAFETY: the calls of `fsm_readbuf` (freespace.c).
@@ -132,8 +165,29 @@ impl OpenRelation<'_> {
             if lock == EXCLUSIVE {
                 (self.buffers.mark_dirty)(buffer);
             }
-            action(self.buffers.pages.load(Relaxed).add((buffer - 1) as usize * BLOCK_BYTES as usize))
+            action(self.buffers.page_of(buffer))
         })
+    }
+
+    /// The bytes of an existing page.
+    pub fn copy(self, fork: c_int, block: u32) -> PageBytes {
+        // SAFETY: a whole page, under its lock.
+        self.with_page(fork, block, SHARE, |page| unsafe { page.cast::<PageBytes>().read() })
+    }
+
+    /// Overwrites an existing page without reading it, and writes all its bytes to WAL.
+    pub fn replace(self, fork: c_int, block: u32, page: &PageBytes) {
+        let buffers = self.buffers;
+        // SAFETY: the calls of `RelationCopyStorageUsingBuffer` (bufmgr.c).
+        unsafe {
+            let buffer = (buffers.read)(self.relation, fork, block, ZERO_AND_LOCK, null_mut());
+            buffers.critical_sections.fetch_add(1, Relaxed);
+            buffers.page_of(buffer).cast::<PageBytes>().write(*page);
+            (buffers.mark_dirty)(buffer);
+            (buffers.log_buffer)(buffer, false);
+            buffers.critical_sections.fetch_sub(1, Relaxed);
+            (buffers.release)(buffer);
+        }
     }
 
     /// Writes images of existing pages to WAL, with all their bytes.

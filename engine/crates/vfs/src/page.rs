@@ -29,6 +29,8 @@ const CYCLE_ID_MAX: u16 = 0xFF7F;
 const LINE_NORMAL: u32 = 1;
 /// Least bytes of a row's header, with padding.
 const ROW_HEADER: u64 = 24;
+/// The place of `t_hoff`, the bytes of a row's header.
+const ROW_HEADER_BYTES: usize = 22;
 /// Flags of a row (`t_infomask`): `HEAP_COMBOCID`; `HEAP_XMAX_LOCK_ONLY`; hints that `xmin` or `xmax` has committed or aborted;
 /// `HEAP_XMAX_IS_MULTI`.
 const COMBINED_COMMAND: u16 = 0x0020;
@@ -71,6 +73,32 @@ pub fn clear_sequence_reserve(page: &mut PageBytes) -> Option<Range<usize>> {
     }
     page.get_mut(offset..offset + length)?[SEQUENCE_RESERVE].fill(0);
     Some(offset..offset + length)
+}
+
+/// As [`clear_sequence_reserve`], but returns whether the page has changed.
+pub fn take_sequence_reserve(page: &mut PageBytes) -> bool {
+    let before = *page;
+    clear_sequence_reserve(page).is_some() && *page != before
+}
+
+/// Whether a page has anything but zeros between `pd_lower` and `pd_upper`, which the image of a standard page leaves out
+/// (`XLogRecordAssemble`, xloginsert.c).
+pub fn has_data_in_hole(page: &PageBytes) -> bool {
+    let (lower, upper) = (half_at(page, LOWER as usize), half_at(page, LOWER as usize + 2));
+    lower >= PAGE_HEADER as usize && page.get(lower..upper).is_some_and(|hole| hole.iter().any(|&byte| byte != 0))
+}
+
+/// The columns of each row in a table's page, dead or alive.
+pub fn rows(page: &PageBytes) -> impl Iterator<Item = &[u8]> {
+    let lines = page.get(PAGE_HEADER as usize..half_at(page, LOWER as usize)).unwrap_or_default();
+    lines.as_chunks().0.iter().map(|line| u32::from_ne_bytes(*line)).filter_map(|line| {
+        let row = page.get((line & 0x7FFF) as usize..)?.get(..(line >> 17) as usize)?;
+        row.get(usize::from(*row.get(ROW_HEADER_BYTES)?)..).filter(|_| line >> 15 & 3 == LINE_NORMAL)
+    })
+}
+
+fn half_at(page: &PageBytes, at: usize) -> usize {
+    u16::from_ne_bytes([page[at], page[at + 1]]).into()
 }
 
 /// Whether the first page of a write, which is of a main fork, may be left to the page service: that of a table, or of a B-tree

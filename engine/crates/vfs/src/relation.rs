@@ -9,7 +9,7 @@ use crate::{
     bulk_writer,
     fd_table::{self, Entry},
     futex::{self, KeepErrno, Wait, set_errno},
-    init_forks,
+    new_relations,
     page::{self, BytesAt},
     report,
     server::{Server, ring},
@@ -135,10 +135,11 @@ impl Relations {
             return file.map(Entry::Slru).ok_or(libc::ENOENT);
         }
         if created && key.segment == 0 && !self.backend.is_startup() {
-            match key.fork {
-                MAIN_FORK => CREATED.set(file.map(|file| (file, self.backend.own_wal().0))),
-                INIT_FORK => init_forks::note_created(key),
-                _ => {}
+            if key.fork == MAIN_FORK {
+                CREATED.set(file.map(|file| (file, self.backend.own_wal().0)));
+            }
+            if matches!(key.fork, MAIN_FORK | INIT_FORK) {
+                new_relations::note_created(key);
             }
         }
         Ok(file.map_or(Entry::Local, Entry::Relation))
@@ -413,6 +414,8 @@ impl Relations {
         bulk_writer::pause(server, Call::RelationWrite);
         if bytes_at.is_some() {
             self.notice_unlogged_copy(file);
+        } else {
+            new_relations::note_copy_by_files();
         }
         let signals = Futexes(server);
         let whole = (offset as u64).is_multiple_of(BLOCK_BYTES) && count.is_multiple_of(BLOCK_BYTES);

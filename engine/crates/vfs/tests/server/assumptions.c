@@ -366,7 +366,7 @@ EQUAL(XLH_UPDATE_OLD_ALL_VISIBLE_CLEARED << 4 | XLH_UPDATE_NEW_ALL_VISIBLE_CLEAR
 EQUAL(XLHP_IS_CATALOG_REL << 4 | XLHP_HAS_CONFLICT_HORIZON, 0x28);
 EQUAL(VISIBILITYMAP_ALL_FROZEN << 8 | VISIBILITYMAP_VALID_BITS << 4 | VISIBILITYMAP_XLOG_CATALOG_REL, 0x234);
 
-/* vfs/src/free_space.rs, init_forks.rs, open_relation.rs */
+/* vfs/src/free_space.rs, new_relations.rs, open_relation.rs */
 #include "access/heapam.h"
 #include "commands/vacuum.h"
 #include "storage/freespace.h"
@@ -400,6 +400,25 @@ IS(PageGetHeapFreeSpace, Size (Page));
 IS(vacuum_delay_point, void (bool));
 IS(PageGetHeapFreeSpace, Size (const PageData *));
 #endif
+
+/* vfs/src/new_relations/copied_database.rs */
+#include "catalog/pg_am.h"
+#include "utils/relmapper.h"
+EQUAL(RelationRelationId, 1259);
+EQUAL(DatabaseRelationId, 1262);
+EQUAL(HEAP_TABLE_AM_OID, 2);
+EQUAL(BTREE_AM_OID, 403);
+EQUAL(LOCKTAG_OBJECT << 4 | DEFAULT_LOCKMETHOD, 0x81);
+EQUAL(ShareLock << 4 | BAS_BULKREAD, 0x51);
+AT(FormData_pg_class, relam, 84);
+AT(FormData_pg_class, relfilenode, 88);
+AT(HeapTupleHeaderData, t_hoff, 22);
+AT(LOCKTAG, locktag_type, 14);
+IS(LockHeldByMe, bool (const LOCKTAG *, LOCKMODE, bool));
+IS(GetAccessStrategy, BufferAccessStrategy (BufferAccessStrategyType));
+IS(GetDatabasePath, char *(Oid, Oid));
+IS(RelationMapOidToFilenumberForDatabase, RelFileNumber (char *, Oid));
+IS(log_newpage_buffer, XLogRecPtr (Buffer, bool));
 
 /* vfs/src/custom_wal.rs, custom_wal/ */
 EQUAL(RM_MIN_CUSTOM_ID, 128);
