@@ -178,14 +178,69 @@ def test_first_login_of_a_pool_runs_no_sql(lakebase: LocalLakebase, pooler: str)
         assert value(client, "select count(*) from public.t") == 0
 
 
-@pytest.mark.promise("Locks and temporary tables of a pooled client do not reach the next one")
-def test_state_of_a_session_ends_with_the_transaction(pooler: str) -> None:
-    """Regression: an advisory lock outlived its client, and a temporary table hid another client's table."""
+@pytest.mark.promise(
+    "A pooled client keeps its locks, channels, temporary tables and settings, and no other client gets them"
+)
+@pytest.mark.parametrize(
+    ("take", "has", "give_up"),
+    [
+        (
+            "select pg_advisory_lock(1)",
+            "exists (select from pg_locks where locktype = 'advisory' and pid = pg_backend_pid())",
+            "select pg_advisory_unlock(1)",
+        ),
+        ("listen news", "exists (select pg_listening_channels())", "unlisten *"),
+        ("create temp table t as select 'x' as n", "exists (table t)", "drop table t"),
+        ("select set_config('app.tenant', '7', false)", "current_setting('app.tenant', true) = '7'", "reset all"),
+        ("set bytea_output to escape", "current_setting('bytea_output') = 'escape'", "discard all"),
+    ],
+    ids=["lock", "channel", "table", "own_setting", "setting"],
+)
+def test_client_keeps_a_session_that_has_its_state(pooler: str, take: str, has: str, give_up: str) -> None:
+    """Regression: the state ended with the transaction, without an error. So two clients got one advisory lock, and rows for a
+    temporary table went into the ordinary one of that name.
+    """
     with connect(pooler) as first, connect(pooler) as second:
-        first.execute("SET work_mem TO '77MB'; select pg_advisory_lock(1); create temp table t as select 'x' as n")
-        for _ in range(10):
-            assert value(second, "select current_setting('work_mem') <> '77MB' and not exists (table t)")
-        wait_for("the lock's release", lambda: value(second, "select count(*) = 0 from pg_locks where objid = 1"))
+        first.execute(take.encode())
+        for _ in range(3):
+            assert not value(second, f"select {has}")
+            assert value(first, f"select {has}")
+
+        session = value(first, "select pg_backend_pid()")
+        first.execute(give_up.encode())
+        wait_for("the reset", lambda: is_reset(second, session))
+        assert not value(first, f"select {has}")
+
+
+def is_reset(client: Connection, session: object) -> bool:
+    """Whether the pooler has taken the session back: its last query is the reset, or this one."""
+    last = value(client, f"select query from pg_stat_activity where pid = {session}")
+    return "lakebase: reset" in str(last) or "pg_stat_activity" in str(last)
+
+
+def test_advisory_lock_holds_until_its_client_leaves(pooler: str) -> None:
+    """Neither a rollback nor a long result gives it up."""
+    with connect(pooler) as second:
+        with connect(pooler) as first:
+            first.execute("begin; select pg_advisory_lock(42); rollback")
+            # One of these answers fills PostgreSQL's buffer of 8 kB up to the end of ReadyForQuery.
+            for length in range(8100, 8192):
+                first.execute("select repeat('x', %s)", [length])
+            assert value(second, "select pg_try_advisory_lock(42)") is False
+        wait_for("the lock's release", lambda: value(second, "select pg_try_advisory_xact_lock(42)"))
+
+
+def test_state_that_ends_with_the_transaction_keeps_no_session(pooler: str) -> None:
+    """Nor do the settings that follow a client, or those that change only a query's speed."""
+    with connect(pooler) as first, connect(pooler) as second:
+        with first.transaction():
+            first.execute("set transaction isolation level serializable")
+            first.execute("select pg_advisory_xact_lock(1); set local app.tenant to 7; set work_mem to '77MB'")
+            first.execute(
+                "create temp table brief (n int) on commit drop; set timezone to 'Asia/Tokyo'; set role reader"
+            )
+            session = value(first, "select pg_backend_pid()")
+        wait_for("the reset", lambda: is_reset(second, session))
 
 
 def test_path_that_the_pooler_cannot_keep_is_refused(pooler: str) -> None:
@@ -293,6 +348,27 @@ def test_last_512_statements_are_checked(pooler: str, migrator: Connection) -> N
                 prepare_and_ask(old, b"s%d" % number, b"select n, %d from typed" % number)
         migrator.execute("alter table typed alter n type real")
         assert TYPES_CHANGED in run_undescribed(old, b"s515")
+
+
+@pytest.mark.promise("A changed column type never makes a pooled prepared statement store or return a wrong value")
+@pytest.mark.parametrize("statement", [b"insert into typed values ($1)", b"table typed"], ids=["parameter", "result"])
+def test_forgotten_statement_uses_no_unchecked_types(pooler: str, migrator: Connection, statement: bytes) -> None:
+    """Regression: after 1,100 other statements, a binary 7 was stored as 1e-44. New statements must go on working."""
+    with connect(pooler) as old:
+        prepare_and_ask(old, b"first", statement)
+        with old.transaction():
+            for number in range(1100):
+                prepare_and_ask(old, b"s%d" % number, b"select %d" % number)
+        assert old.execute("select %s::int", ["1"], prepare=True).fetchone() == (1,)
+        migrator.execute("alter table typed alter n type real")
+
+        if b"$1" in statement:
+            old.pgconn.exec_prepared(b"first", [struct.pack("!i", 7)], [1])
+            answer = old.pgconn.error_message
+        else:
+            answer = run_undescribed(old, b"first")
+        assert b"the pooler no longer knows the types" in answer
+    assert value(migrator, "select array_agg(n) from typed") == [7]
 
 
 def test_statements_whose_types_hold_end_no_client(pooler: str, migrator: Connection) -> None:

@@ -2,7 +2,8 @@
 //!
 //! PgBouncer passes the parameters of a login on as `SET`, so `RESET ALL` would lose them, and it puts `search_path` into that
 //! statement unquoted. This module takes the values as text, and makes those of the login the ones that `RESET` returns to.
-//! It also ends a client whose prepared statement has changed its types (`statements.rs`).
+//! It also ends a client whose prepared statement has changed its types (`statements.rs`), and leaves a session with a
+//! client whose state cannot follow it (`postgres/lasting_state.rs`).
 //! It keeps nothing about a client: it reports values to PgBouncer, which sends them to the client's next session.
 //! The exchange is described in docs/internals/pooled-sessions.md.
 //!
@@ -19,7 +20,7 @@ use core::{
     ffi::CStr,
     hash::{BuildHasher, BuildHasherDefault},
 };
-use postgres::{INVALID_VALUE, NOT_SUPPORTED, Postgres, Source, report};
+use postgres::{INVALID_VALUE, LastingState, NOT_SUPPORTED, Postgres, Source, report};
 use statements::Statements;
 use std::{ffi::CString, hash::DefaultHasher};
 use switch::{
@@ -31,6 +32,10 @@ use switch::{
 const RESET: &[u8] = b"/* lakebase: reset */";
 /// Begins the [`STATE`] of a client that has not had a session yet.
 const NEW: &str = "new";
+/// The [`STATE`] of a client that keeps its session.
+const HELD: &CStr = c"held";
+/// Is in the `connect_query` if every client keeps its session.
+const SESSION_MODE: &[u8] = b"/* session mode */";
 /// PgBouncer silently leaves out a quoted value that does not fit into 128 bytes (`apply_var`, varcache.c). The limit leaves
 /// room for the digest of [`distinct`].
 const LOGIN_BYTES_MAX: usize = 110;
@@ -64,6 +69,10 @@ struct Session {
     statements: Statements,
     /// The client has been sent the types of the result since its last `Bind`.
     is_described: bool,
+    lasting: LastingState,
+    is_in_session_mode: bool,
+    /// The session must stay with its client, since it has [`LastingState`].
+    is_held: bool,
 }
 
 struct Setting {
@@ -87,22 +96,34 @@ impl Session {
             is_unused: false,
             statements: Statements::new(),
             is_described: true,
+            lasting: LastingState::default(),
+            is_in_session_mode: postgres
+                .with_query(|text| text.windows(SESSION_MODE.len()).any(|it| it == SESSION_MODE)),
+            is_held: false,
         }
     }
 
     /// Looks at a message about a prepared statement, and ends a client that may go by types that no longer hold. An error
     /// would not do: once the client had prepared the statement anew, an older copy could not be told from the new one.
     fn handle_statement(&mut self, kind: u8) {
+        if self.statements.uses_forgotten_types(kind) {
+            self.postgres.refuse(
+                NOT_SUPPORTED,
+                "the pooler no longer knows the types of this prepared statement, because the connection has used more than 512 \
+                 others since: connect again, and keep fewer statements",
+            );
+        }
         match kind {
             b'1' => {
-                if let Some((statement, types)) = self.postgres.parsed_statement() {
-                    self.statements.note(&statement, &types);
+                if let Some(parsed) = self.postgres.parsed_statement() {
+                    self.statements.note_parsed(parsed);
                 }
             }
             b't' => self.statements.note_question(),
             b'2' => self.is_described = false,
             b'T' => self.is_described = true,
-            _ => {}
+            b'D' => {}
+            _ => return,
         }
         if self.statements.is_in_doubt && (self.statements.has_asked() || (kind == b'D' && !self.is_described)) {
             self.postgres.refuse(
@@ -154,9 +175,13 @@ impl Session {
         let postgres = self.postgres;
         let mut is_state_due = core::mem::take(&mut self.is_unused);
         self.settle_login();
+        let is_clients = matches!(self.query, Some(Query::Ordinary) | None);
+        let is_held = is_clients && !self.is_in_session_mode && self.lasting.exists(postgres);
+        is_state_due |= core::mem::replace(&mut self.is_held, is_held) != is_held;
         match self.query.take() {
             Some(Query::Connect) => {
                 self.is_unused = true;
+                self.lasting.begin(postgres);
                 for name in UNREPORTED.into_iter().filter(|name| postgres.reports(name)) {
                     report_default(name, &postgres.value(name));
                 }
@@ -189,7 +214,9 @@ impl Session {
                 is_state_due = true;
             }
         }
-        if is_state_due {
+        if is_state_due && is_held {
+            report(STATE, HELD.to_bytes());
+        } else if is_state_due {
             // Clients that differ in one of these values differ in their state too, which marks the switch between them.
             let told: Vec<_> = unreported.iter().map(|setting| &setting.told).collect();
             report(STATE, BuildHasherDefault::<DefaultHasher>::new().hash_one(told).to_string().as_bytes());
@@ -224,6 +251,7 @@ impl Session {
         self.statements.is_in_doubt = false;
         if discards {
             postgres.discard_all();
+            self.lasting.note_command(c"DISCARD ALL");
         }
         // The login's values stay, which saves a switch before the next such client. But PostgreSQL reads a switch in the
         // session's encoding.
@@ -239,6 +267,12 @@ impl Session {
 
     fn switch(&mut self, switch: &Switch) {
         let postgres = self.postgres;
+        if switch.value(STATE) == Some(HELD) {
+            // PgBouncer has taken the session from its client all the same, as it does if the network parts two messages.
+            postgres.refuse_next(
+                "this connection to the pooler has lost its advisory locks, LISTEN, temporary tables or settings: connect again",
+            );
+        }
         let is_new = !switch.is_marked()
             || (switch.names(STATE) && switch.value(STATE).is_none_or(|it| it.to_bytes().starts_with(NEW.as_bytes())));
         self.statements.is_in_doubt = false;

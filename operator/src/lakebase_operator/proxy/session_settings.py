@@ -28,6 +28,8 @@ def with_sessions(settings: str) -> str:
     """Returns the operator's pgbouncer.ini with the connect query and the parameters to track."""
     types = (f"pooler.types_{number}" for number in range(TYPE_PARTS))
     tracked = ", ".join((*SETTINGS, *(f"pooler.login_{name}" for name in SETTINGS), "pooler.state", *types))
-    with_query = settings.replace("\n* = ", f"\n* = connect_query='{_CONNECT_QUERY}' ", 1)
+    # Otherwise the engine keeps a session with a client whose state cannot follow it, so that PgBouncer takes it for busy.
+    mode = " /* session mode */" if "\npool_mode = session\n" in settings else ""
+    with_query = settings.replace("\n* = ", f"\n* = connect_query='{_CONNECT_QUERY}{mode}' ", 1)
     complete = with_query.replace(f"\n{AT_START}", "\n")
     return f"{complete}track_extra_parameters = {tracked}\n"

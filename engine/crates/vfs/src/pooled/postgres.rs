@@ -1,14 +1,18 @@
 //! Connects a pooled [`Session`] with PostgreSQL, through functions and hooks that the server exports to extensions.
 #![allow(unsafe_code, reason = "calls PostgreSQL's functions, and sets three of its hooks")]
 
-use super::{Session, switch::UNREPORTED};
+mod lasting_state;
+
+use super::{Session, statements::Parsed, switch::UNREPORTED};
 use core::{
-    ffi::{CStr, c_char, c_int, c_void},
+    ffi::{CStr, c_char, c_int, c_long, c_void},
+    iter::successors,
     mem::transmute,
-    ptr::null,
+    ptr::{NonNull, null},
     slice,
-    sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU32, AtomicU64, Ordering::Relaxed},
 };
+pub use lasting_state::LastingState;
 use std::{
     ffi::CString,
     sync::{Mutex, OnceLock},
@@ -16,6 +20,8 @@ use std::{
 
 /// Begins the pooler's `connect_query`, which raises a notice so that PostgreSQL sends while the query runs.
 const CONNECT: &CStr = c"/* lakebase: pooled session */";
+/// `UNKNOWNOID`: like 0, it leaves a parameter's type to PostgreSQL.
+const UNKNOWN_TYPE: u32 = 705;
 /// `B_BACKEND` (miscadmin.h), `PGC_USERSET` (guc.h), and three levels of elog.h.
 const BACKEND: c_int = 1;
 const ANY_USER: c_int = 6;
@@ -122,7 +128,15 @@ symbols! {
     utility_hook = c"ProcessUtility_hook": &'static AtomicPtr<c_void>,
     utility = c"standard_ProcessUtility": UtilityHook,
     begin_scan = c"hash_seq_init": unsafe extern "C" fn(*mut [usize; 4], *const Table),
-    scan = c"hash_seq_search": unsafe extern "C" fn(*mut [usize; 4]) -> *const Prepared,
+    next_entry = c"hash_seq_search": unsafe extern "C" fn(*mut [usize; 4]) -> *const u8,
+    command_tag = c"CreateCommandTag": unsafe extern "C" fn(usize) -> c_int,
+    command_name = c"GetCommandTagName": unsafe extern "C" fn(c_int) -> *const c_char,
+    temporary_schemas = c"GetTempNamespaceState": unsafe extern "C" fn(&mut u32, &mut u32),
+    begin_queries = c"SPI_connect": unsafe extern "C" fn() -> c_int,
+    run_query = c"SPI_execute": unsafe extern "C" fn(*const c_char, bool, c_long) -> c_int,
+    rows = c"SPI_processed": &'static AtomicU64,
+    end_queries = c"SPI_finish": unsafe extern "C" fn() -> c_int,
+    interrupt_holds = c"InterruptHoldoffCount": &'static AtomicU32,
     statement_began_at = c"GetCurrentStatementStartTimestamp": unsafe extern "C" fn() -> i64,
     column_name = c"SPI_fname": unsafe extern "C" fn(*const c_int, c_int) -> *mut c_char,
     free = c"pfree": unsafe extern "C" fn(*mut c_char),
@@ -164,7 +178,8 @@ static POSTGRES: OnceLock<Postgres> = OnceLock::new();
 static HOOKS: OnceLock<Hooks> = OnceLock::new();
 /// Nothing waits for the lock: messages that the session's own work causes find it taken, and pass.
 static SESSION: Mutex<Option<Session>> = Mutex::new(None);
-/// The client has prepared the unnamed statement, and has not used it yet.
+/// The client has prepared the unnamed statement, and has not used it yet. Go's lib/pq binds in a second round trip, and the
+/// reset would drop the statement.
 static AWAITS_BIND: AtomicBool = AtomicBool::new(false);
 
 /// Looks up the symbols. Only the stand-in for PostgreSQL in this crate's tests lacks them.
@@ -209,22 +224,32 @@ unsafe extern "C" fn put_message(kind: u8, body: *const u8, length: usize) -> c_
     {
         with_session(|session| session.statements.forget());
     }
+    if b"123tTnDCsIEZ".contains(&kind) {
+        with_session(|session| session.handle_statement(kind));
+    }
+    let mut keeps_session = kind == b'Z' && AWAITS_BIND.load(Relaxed);
     match kind {
-        b'1' | b'2' | b't' | b'T' | b'D' => _ = with_session(|session| session.handle_statement(kind)),
         b'C' | b'I' => _ = with_session(Session::handle_result),
         b'E' if with_session(Session::handle_result) == Some(true) => return 0,
         // SAFETY: the caller's message.
         b'S' if is_left_to_library(unsafe { slice::from_raw_parts(body, length) }) => return 0,
         // SAFETY: the body of ReadyForQuery is one byte.
-        b'Z' if unsafe { *body } == b'I' => _ = with_session(Session::handle_idle),
+        b'Z' if unsafe { *body } == b'I' => {
+            with_session(Session::handle_idle);
+            keeps_session |= with_session(|session| session.is_held) == Some(true);
+        }
         _ => {}
+    }
+    if keeps_session {
+        // The next two messages must reach PgBouncer together, so the buffer must not become full between them.
+        // SAFETY: no message is being sent. If the pooler is gone, PostgreSQL notes that itself.
+        unsafe { (hooks().methods.flush)() };
     }
     // SAFETY: the caller's arguments.
     let result = unsafe { (hooks().earlier_methods.put_message)(kind, body, length) };
-    if kind == b'Z' && AWAITS_BIND.load(Relaxed) {
-        // Go's lib/pq binds in a second round trip, and the reset would drop the statement. PgBouncer leaves a session with its
-        // client unless the last message is ReadyForQuery.
-        report(b"pooler.awaits_bind", b"on");
+    if keeps_session {
+        // PgBouncer leaves a session with its client unless the last message is ReadyForQuery.
+        report(b"pooler.keeps_session", b"on");
     }
     result
 }
@@ -259,6 +284,13 @@ unsafe extern "C" fn utility(
     tag: usize,
 ) {
     if with_session(Session::is_loading_statements) != Some(true) {
+        with_session(|session| {
+            let postgres = session.postgres;
+            // SAFETY: a `PlannedStmt`. The names of tags are constants.
+            session
+                .lasting
+                .note_command(unsafe { CStr::from_ptr((postgres.command_name)((postgres.command_tag)(plan))) });
+        });
         // SAFETY: the caller's arguments. An error jumps over this frame, which has nothing to drop.
         unsafe { (hooks().earlier_utility)(plan, text, is_shared, context, values, tables, receiver, tag) };
     }
@@ -295,21 +327,21 @@ impl Postgres {
         }
     }
 
-    /// At `ParseComplete` of a named statement: what identifies it, and the types of its parameters and its result.
-    pub fn parsed_statement(&self) -> Option<(Vec<u8>, Vec<u8>)> {
+    /// At `ParseComplete`: the statement, if it is a named one.
+    pub fn parsed_statement(&self) -> Option<Parsed> {
         let (table, query, facts) =
-            (self.prepared_statements()?, self.query.load(Relaxed), crate::server::get()?.facts);
-        // SAFETY: the table's entries and their sources are live, and the scan runs to its end. Unless the text was converted,
+            (self.table(c"Prepared Queries")?, self.query.load(Relaxed), crate::server::get()?.facts);
+        // SAFETY: the table's entries and their sources are live. Unless the text was converted,
         // it lies in the `Parse` message, whose rest PostgreSQL has checked: a count, and the types that the client declared.
         unsafe {
-            let (text, now, mut scan, mut found) = (CStr::from_ptr(query), (self.statement_began_at)(), [0; 4], None);
+            let (text, now, mut found) = (CStr::from_ptr(query), (self.statement_began_at)(), None);
             let source_of = |entry: &Prepared| &*entry.source.add(facts.plan_text).cast::<PlanSource>();
-            (self.begin_scan)(&raw mut scan, table);
-            while let Some(entry) = (self.scan)(&raw mut scan).as_ref() {
+            self.scan(table, |entry| {
+                let entry = &*entry.cast::<c_void>().cast::<Prepared>();
                 if entry.prepared_at == now && CStr::from_ptr(source_of(entry).text) == text {
                     found = Some(entry);
                 }
-            }
+            });
             let (name, source) = (CStr::from_ptr(found?.name.as_ptr()), source_of(found?));
             // A `TupleDesc`, which begins with the number of columns; null if there is no result.
             let columns = found?.source.add(facts.plan_columns).cast::<*const c_int>().read();
@@ -317,9 +349,13 @@ impl Postgres {
             if !name.to_bytes().starts_with(b"PGBOUNCER_") {
                 return None;
             }
+            let mut declared = 0;
             let statement = if (self.client_encoding)() == (self.database_encoding)() {
                 let count = u16::from_be_bytes(*query.add(text.count_bytes() + 1).cast());
-                slice::from_raw_parts(query.cast(), text.count_bytes() + 3 + 4 * usize::from(count))
+                let message = slice::from_raw_parts(query.cast(), text.count_bytes() + 3 + 4 * usize::from(count));
+                let types = message[text.count_bytes() + 3..].as_chunks().0.iter().map(|it| u32::from_be_bytes(*it));
+                declared = types.filter(|it| ![0, UNKNOWN_TYPE].contains(it)).count();
+                message
             } else {
                 // PgBouncer's name stands for the same, but only while some client has the statement: it uses up more entries.
                 name.to_bytes()
@@ -332,23 +368,50 @@ impl Postgres {
                 types.extend(CStr::from_ptr(name).to_bytes_with_nul());
                 (self.free)(name);
             }
-            Some((statement.to_vec(), types))
+            let has_undeclared_parameters = declared < source.parameter_count as usize;
+            Some(Parsed {
+                statement: statement.to_vec(),
+                types,
+                has_undeclared_parameters,
+                has_result: !columns.is_null(),
+            })
         }
     }
 
-    /// The table of named statements, once there has been one. PostgreSQL does not export it, so it is found by its memory.
-    fn prepared_statements(&self) -> Option<*const Table> {
+    /// A hash table of this process, once it exists. PostgreSQL does not export these, so they are found by their memory.
+    fn table(&self, name: &CStr) -> Option<*const Table> {
         // SAFETY: as in `has_parsed_unnamed`. `hash_create` allocates a table and its name together.
         unsafe {
-            let mut memory = (*self.top_memory.load(Relaxed)).newest_child.as_ref()?;
-            while memory.identifier.is_null() || CStr::from_ptr(memory.identifier) != c"Prepared Queries" {
-                memory = memory.older_sibling.as_ref()?;
-            }
+            let children = |parent: &Memory| successors(parent.newest_child.as_ref(), |it| it.older_sibling.as_ref());
+            let top = &*self.top_memory.load(Relaxed);
+            let of_settings =
+                children(top).filter(|it| CStr::from_ptr(it.name) == c"GUCMemoryContext").flat_map(children);
+            let is_named = |it: &&Memory| !it.identifier.is_null() && CStr::from_ptr(it.identifier) == name;
+            let memory = children(top).chain(of_settings).find(is_named)?;
             let table = memory.identifier.cast::<c_void>().cast::<Table>().sub(1);
             if (*table).name != memory.identifier {
-                self.refuse(NOT_SUPPORTED, "the pooler cannot check prepared statements with this build of PostgreSQL");
+                self.refuse_this_build();
             }
             Some(table)
+        }
+    }
+
+    fn refuse_this_build(&self) -> ! {
+        self.refuse(NOT_SUPPORTED, "the pooler cannot check sessions with this build of PostgreSQL")
+    }
+
+    /// Calls `look` with each entry of a hash table.
+    ///
+    /// # Safety
+    /// The table is live, and `look` does not change it.
+    unsafe fn scan(&self, table: *const Table, mut look: impl FnMut(*const u8)) {
+        let mut scan = [0; 4];
+        // SAFETY: promised by the caller. The scan runs to its end.
+        unsafe {
+            (self.begin_scan)(&raw mut scan, table);
+            while let Some(entry) = NonNull::new((self.next_entry)(&raw mut scan).cast_mut()) {
+                look(entry.as_ptr());
+            }
         }
     }
 

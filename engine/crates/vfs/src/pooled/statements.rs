@@ -21,18 +21,31 @@ const ENTRY_BYTES: usize = 10;
 /// Stands for the types once the client may have copies of the statement that differ in them.
 const SEVERAL: [u8; ENTRY_BYTES - KEY_BYTES] = *b"????";
 
+/// A named statement that was just prepared, by the client or by PgBouncer.
+pub struct Parsed {
+    /// What identifies it.
+    pub statement: Vec<u8>,
+    /// The types of its parameters and its result.
+    pub types: Vec<u8>,
+    pub has_undeclared_parameters: bool,
+    pub has_result: bool,
+}
+
 /// The statements of the session's present client.
 pub struct Statements {
     parts: [Vec<u8>; PARTS],
     /// The numbers of the parts that PgBouncer has yet to be told.
     changed: Vec<usize>,
+    /// A statement that is either new or forgotten, until the next messages show whether its client needs earlier types. And
+    /// whether it has been bound.
+    unknown: Option<(Parsed, bool)>,
     /// The session has a statement whose types have changed.
     pub is_in_doubt: bool,
 }
 
 impl Statements {
     pub fn new() -> Statements {
-        Statements { parts: [const { Vec::new() }; PARTS], changed: Vec::new(), is_in_doubt: false }
+        Statements { parts: [const { Vec::new() }; PARTS], changed: Vec::new(), unknown: None, is_in_doubt: false }
     }
 
     /// Takes a part from a switch; `None` for `RESET`. Without a report of the value, PgBouncer would give the client the
@@ -44,8 +57,36 @@ impl Statements {
         }
     }
 
-    /// Notes that a named statement was prepared, by the client or by PgBouncer.
-    pub fn note(&mut self, statement: &[u8], types: &[u8]) {
+    /// Notes that a named statement was prepared.
+    pub fn note_parsed(&mut self, parsed: Parsed) {
+        let key = digest(&parsed.statement);
+        let has = |generation: &[Vec<u8>]| search(&generation.concat(), key).is_ok();
+        let (recent, older) = self.parts[..ASKS].split_at(GENERATION);
+        if older[0].is_empty() || has(recent) || has(older) {
+            self.note(&parsed);
+        } else {
+            self.unknown = Some((parsed, false));
+        }
+    }
+
+    /// Looks at the next message to the client. Returns true if the client goes by types that may have been forgotten.
+    ///
+    /// PgBouncer prepares a statement again only right before the client describes or binds it. If the client binds it, and
+    /// does not ask for the types that it needs, it knows them from earlier.
+    pub fn uses_forgotten_types(&mut self, kind: u8) -> bool {
+        let Some((parsed, is_bound)) = self.unknown.take() else { return false };
+        match (kind, is_bound) {
+            // The session keeps the statement until the transaction ends.
+            (b'E', _) => self.is_in_doubt = true,
+            (b'2', false) if parsed.has_undeclared_parameters && self.has_asked() => return true,
+            (b'2', false) if parsed.has_result => self.unknown = Some((parsed, true)),
+            (b'T', true) | (_, false) => self.note(&parsed),
+            (_, true) => return true,
+        }
+        false
+    }
+
+    fn note(&mut self, Parsed { statement, types, .. }: &Parsed) {
         let (key, mut types) = (digest::<KEY_BYTES>(statement), digest(types));
         let mut recent = self.parts[..GENERATION].concat();
         let mut place = search(&recent, key);
@@ -84,7 +125,7 @@ impl Statements {
     /// Notes that the client has dropped all of its statements.
     pub fn forget(&mut self) {
         (0..PARTS).for_each(|number| self.set(number, b""));
-        self.is_in_doubt = false;
+        (self.unknown, self.is_in_doubt) = (None, false);
     }
 
     /// Calls `report` with the name and the value of each parameter that has changed since the last call.

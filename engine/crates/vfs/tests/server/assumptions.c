@@ -168,7 +168,25 @@ IS(XLOGShmemSize, size_t(void));
 IS(XLogSetReplicationSlotMinimumLSN, void(uint64));
 IS(XLogGetLastRemovedSegno, uint64(void));
 
-/* vfs/src/pooled/postgres.rs */
+/* vfs/src/pooled/postgres.rs, pooled/postgres/ */
+#include "catalog/namespace.h"
+#include "catalog/pg_namespace.h"
+#include "utils/guc_tables.h"
+EQUAL(UNKNOWNOID, 705);
+EQUAL(NamespaceRelationId, 2615);
+EQUAL(LOCKTAG_ADVISORY, 10);
+EQUAL(GUC_NO_RESET_ALL << 8 | GUC_EXPLAIN, 0x1020);
+AT(LOCALLOCK, tag.lock.locktag_type, 14);
+AT(struct config_generic, name, 0);
+AT(struct config_generic, flags, 32);
+AT(struct config_generic, source, 44);
+IS(CreateCommandTag, CommandTag(Node *));
+IS(GetCommandTagName, const char *(CommandTag));
+IS(GetTempNamespaceState, void(Oid *, Oid *));
+IS(SPI_connect, int(void));
+IS(SPI_execute, int(const char *, bool, long));
+IS(SPI_processed, uint64);
+IS(SPI_finish, int(void));
 EQUAL(PGC_USERSET, 6);
 EQUAL(PGC_S_CLIENT, 9);
 EQUAL(PGC_S_SESSION, 13);
