@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -248,6 +249,33 @@ def test_settings_that_need_local_wal_keep_it(shared: SharedCluster, setting: di
     """A prepared transaction is read from WAL."""
     with shared.turn() as cluster:
         assert_keeps_wal(cluster, shared.cold_start(setting))
+
+
+def test_raised_wal_keep_size_holds_for_a_running_statement(shared: SharedCluster) -> None:
+    """Regression: the process that wrote the WAL went by its own value, which a running statement does not reload."""
+    burst = """perform pg_logical_emit_message(true, 'burst', repeat('x', 4096)) from generate_series(1, 64);
+        perform pg_switch_wal(); perform pg_logical_emit_message(true, 'end', '', true); commit; perform pg_sleep(0.3);"""
+    with shared.turn() as cluster, ThreadPoolExecutor() as threads:
+        primary = shared.cold_start()
+        with primary.connect() as connection, primary.connect() as loading:
+            connection.execute("select pg_advisory_lock(1)")
+            load = threads.submit(
+                loading.execute, f"do $$ begin perform pg_advisory_lock(1); {burst * 4} end $$".encode()
+            )
+            wait_for("the statement", lambda: value(connection, "select count(*) from pg_locks where not granted"))
+            try:
+                connection.execute("alter system set wal_keep_size = '1GB'")
+                connection.execute("select pg_reload_conf()")
+                wait_for("the reload", lambda: value(connection, "show wal_keep_size") == "1GB")
+                start = (position(connection) // cluster.segment_bytes + 1) * cluster.segment_bytes
+            finally:
+                connection.execute("select pg_advisory_unlock(1)")
+            load.result()
+            is_dropped = is_hole(cluster, primary, start)
+            connection.execute("alter system reset wal_keep_size")
+            connection.execute("select pg_reload_conf()")
+        assert not is_dropped
+        dropped_segment(cluster, primary)
 
 
 @pytest.mark.promise("WAL that a compute has dropped is read as it was written, or the read fails")

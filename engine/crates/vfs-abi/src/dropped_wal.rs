@@ -17,7 +17,7 @@ pub const STEP_BYTES: u64 = 2 << 20;
 pub struct DroppedWal {
     /// Raised to call the agent, which waits on it.
     pub futex: AtomicU32,
-    /// 1 while `wal_keep_size` is 0. Set by the library.
+    /// 1 while the postmaster's `wal_keep_size` is 0. Set by the library.
     is_allowed: AtomicU32,
     /// The missing range. Set by the agent, as are the next four.
     begin_lsn: AtomicU64,
@@ -70,9 +70,13 @@ impl DroppedWal {
     }
 
     /// Tells the agent that the WAL has grown by a step. The caller wakes `futex`.
-    pub fn note_step(&self, is_allowed: bool) {
-        self.is_allowed.store(is_allowed.into(), SeqCst);
+    pub fn note_step(&self) {
         self.futex.fetch_add(1, SeqCst);
+    }
+
+    /// Tells the agent whether it may drop WAL.
+    pub fn allow(&self, is_allowed: bool) {
+        self.is_allowed.store(is_allowed.into(), SeqCst);
     }
 
     /// Lets `rename` give the segment that ends here a later name, unless the agent is changing it.

@@ -34,13 +34,22 @@ pub fn prepare() {
     KEEP_SIZE.store(symbol(c"wal_keep_size_mb").unwrap_or(null_mut()).cast(), Relaxed);
 }
 
+/// Before a process waits: if it is the postmaster, tells the agent whether WAL may be dropped. The postmaster reloads settings
+/// first, and waits right afterwards. A process that writes WAL keeps its old value until its statement ends.
+pub fn note_wait(server: &Server) {
+    let keep_size = KEEP_SIZE.load(Relaxed);
+    if server.is_postmaster() && !keep_size.is_null() {
+        // SAFETY: a variable of the main program, which is never unloaded.
+        server.area.dropped_wal.allow(unsafe { keep_size.read() } == 0);
+    }
+}
+
 /// Calls the agent if a write has moved the end of the WAL from `before_lsn` into another step.
 #[inline]
 pub fn note_write(server: &Server, before_lsn: u64, end_lsn: u64) {
     if before_lsn / STEP_BYTES < end_lsn / STEP_BYTES && server.relations.is_some() {
-        let (keep_size, _keep) = (KEEP_SIZE.load(Relaxed), KeepErrno::new());
-        // SAFETY: a variable of the main program, which is never unloaded.
-        server.area.dropped_wal.note_step(!keep_size.is_null() && unsafe { keep_size.read() } == 0);
+        let _keep = KeepErrno::new();
+        server.area.dropped_wal.note_step();
         futex::wake_all(&server.area.dropped_wal.futex);
     }
 }

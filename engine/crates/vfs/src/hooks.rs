@@ -623,6 +623,9 @@ fn replaying() -> Option<(&'static Server, &'static Relations)> {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn epoll_wait(fd: c_int, events: *mut epoll_event, events_max: c_int, timeout: c_int) -> c_int {
+    if let Some(server) = server::get() {
+        dropped_wal::note_wait(server);
+    }
     if let Some((server, slots)) = logical_slots() {
         slots.loader.load_if_asked(server);
     }

@@ -138,6 +138,11 @@ impl Server {
         self.backend_type.load(Relaxed) == self.facts.checkpointer
     }
 
+    /// Whether this process is the postmaster. Its children soon have a type, which spares them the system call.
+    pub fn is_postmaster(&self) -> bool {
+        self.backend_type.load(Relaxed) == 0 && std::process::id() == self.postmaster
+    }
+
     /// Whether this process replays WAL.
     pub fn is_startup(&self) -> bool {
         self.backend_type.load(Relaxed) == self.facts.startup

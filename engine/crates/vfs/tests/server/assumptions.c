@@ -62,6 +62,7 @@ IS(WalReceiverFunctions->walrcv_send, void (*)(WalReceiverConn *, const char *, 
 
 /* vfs/src/backend.rs, server.rs, activity.rs, trust.rs */
 EQUAL(sizeof(BackendType), 4);
+EQUAL(B_INVALID, 0);
 EQUAL(B_BACKEND, 1);
 EQUAL(B_BG_WORKER, OUR_BACKGROUND_WORKER);
 EQUAL(B_WAL_SENDER, OUR_WAL_SENDER);
