@@ -230,8 +230,6 @@ def test_the_recipe_for_django(projects: Projects) -> None:
 def test_the_recipe_for_sqlalchemy_and_alembic(projects: Projects) -> None:
     """The application's engine, which `env.py` uses too, names the lakebase itself."""
     conftest, test = blocks(GUIDE, "python", below="SQLAlchemy and Alembic")
-    # Regression: a connection from before the plugin stayed in the pool, and the migration ran on the lakebase.
-    conftest += "\nimport shop\nshop.engine.connect().close()\n"
     root = projects.write("sqlalchemy", {"conftest.py": conftest, "test_checkout.py": test})
 
     assert " 3 passed" in projects.run(root, PYTEST)

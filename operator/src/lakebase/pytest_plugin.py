@@ -1,9 +1,11 @@
 """The fixture `lakebase_branch`: a fresh branch for each test, made of one that is seeded once per run (`_run.py`)."""
 
 import inspect
+import re
 import traceback
 from collections.abc import Callable, Generator, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
+from importlib import import_module
 from typing import Any
 
 import pytest
@@ -18,6 +20,8 @@ AroundSeed = Callable[[lakebase.Branch], AbstractContextManager[object]]
 """Returns the context in which the seed is called."""
 
 _FIRST_SEED = pytest.StashKey[Seed | None]()
+_SQLALCHEMY = "lakebase.pytest_sqlalchemy"
+_NAMES_SQLALCHEMY = re.compile(rb"^pytest_plugins\b[^\])#]*[\"']lakebase\.pytest_sqlalchemy[\"']", re.MULTILINE)
 _WHERE = (
     "the lakebase that the fixture lakebase_branch makes branches of: "
     "a directory (the nearest .lakebase), or kubernetes:[NAMESPACE/]NAME"
@@ -31,6 +35,23 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addini("lakebase", _WHERE)
     parser.addini("lakebase_superuser_seed", "lakebase_seed runs as a superuser", type="bool", default=False)
+
+
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Starts the plugin for SQLAlchemy before the `conftest.py` that names it, whose own code could reach the real database."""
+    start = early_config.invocation_params.dir
+    given: list[str] = early_config.known_args_namespace.file_or_dir or early_config.getini("testpaths") or ["."]
+    # The directories in which pytest looks for its first `conftest.py` files.
+    paths = [start / it.partition("::")[0] for it in given]
+    places = {place for path in paths for place in (path, *path.parents, *path.glob("test*"))}
+    for place in places:
+        with suppress(OSError):
+            if place.is_relative_to(early_config.rootpath) and _NAMES_SQLALCHEMY.search(
+                (place / "conftest.py").read_bytes()
+            ):
+                early_config.pluginmanager.import_plugin(_SQLALCHEMY)
+                import_module(_SQLALCHEMY).listen(early_config)
+                return
 
 
 def pytest_configure(config: pytest.Config) -> None:
