@@ -80,7 +80,7 @@ def list_branches(target: Target, person: Person, *, as_json: bool) -> None:
     elif rows:
         person.tell(branch_table(rows))
     else:
-        person.tell(f"{host.name} has no branches: `{host.command('branch create')} NAME` makes one")
+        person.tell(f"{host.name} has no branches: `{host.command('branch create', 'NAME')}` makes one")
 
 
 def create(
@@ -282,7 +282,7 @@ def _failed_statement(found: FoundBranch) -> str:
 def make_branch(host: Target, person: Person, branch: Branch, seconds: float, *, is_quiet: bool = False) -> float:
     """Declares a branch, and says how to connect. Returns the seconds until it was ready. Raises: CommandFailed."""
     name, began_at = branch.metadata.name, person.seconds()
-    deletion = f"{host.command('branch delete')} {name}"
+    deletion = host.command("branch delete", name)
     taken = host.branches.find(name)
     if taken is not None and taken.lakebase != host.name:
         raise CommandFailed(f"{name} is the name of a branch of {taken.lakebase}: choose another name")

@@ -51,7 +51,7 @@ def start(lakebase: Target, person: Person, *, address: str, password_in: str | 
             stream.choose_rights(sides.here, sides.migration.name)
     if sides.migration.step is Step.COPYING:
         person.remark(
-            "copying the tables; the copy continues if you interrupt this command: then run `migrate start` again to complete it"
+            "copying the tables; the copy continues if you interrupt this command: then run it again to complete it"
         )
         first_copy.await_copy(lakebase, person, name)
         with connected(lakebase) as sides:
@@ -60,7 +60,7 @@ def start(lakebase: Target, person: Person, *, address: str, password_in: str | 
                 first_copy.complete(sides, person)
     person.tell(
         f"The database {name} of {lakebase.name} follows the source by logical replication, "
-        "and users cannot connect to it until `migrate finish`."
+        f"and users cannot connect to it until `{sides.command('migrate finish')}`."
     )
 
 
@@ -108,7 +108,9 @@ def finish(
             return
         cutover.settle(sides)
         if (step := sides.migration.step) in _GOING_BACK:
-            raise CommandFailed(f"{name} is being moved back to the source: run `migrate back` again")
+            raise CommandFailed(
+                f"{name} is being moved back to the source: run `{sides.command('migrate back')}` again"
+            )
         if step is Step.KEEPING and not keep_source_current:
             if not yes:
                 person.confirm(f"Stop replicating {name} to the source? `migrate back` is not possible afterwards.")
@@ -123,7 +125,8 @@ def finish(
             cutover.tidy_source(sides, sides.there)
         is_kept = sides.migration.step is Step.KEEPING
         future = (
-            "receives the lakebase's changes until you run `migrate back`, or `migrate finish` again"
+            f"receives the lakebase's changes until you run `{sides.command('migrate back')}`, "
+            f"or `{sides.command('migrate finish')}` again"
             if is_kept
             else "is no longer updated"
         )
@@ -197,7 +200,7 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
         if sides.migration.step not in _BEFORE_THE_MOVE:
             raise CommandFailed(
                 f"{sides.migration.database} may already accept writes in the lakebase, "
-                "since `migrate finish` has begun the switch, so it is too late to abort: see `migrate status`"
+                f"since the switch has begun, so it is too late to abort: see `{sides.command('migrate status')}`"
             )
         source = None if is_alone else sides.there
         cutover.remove_way_back(sides, source)
@@ -277,7 +280,7 @@ def _resume(sides: Sides, source: Database) -> None:
     """Lets `start` go on with an earlier run, perhaps with a new password."""
     migration = sides.migration
     if sides.is_copy or migration.source_conninfo != source.conninfo or migration.step not in _BEFORE_THE_MOVE:
-        raise CommandFailed(f"{migration.database} has a migration already: see `migrate status`")
+        raise CommandFailed(f"{migration.database} has a migration already: see `{sides.command('migrate status')}`")
     if source.password and source.password != migration.password:
         if migration.step is not Step.PREPARING:
             stream.redirect(sides.here, migration.name, source.with_password)

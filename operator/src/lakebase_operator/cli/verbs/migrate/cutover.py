@@ -280,7 +280,8 @@ def _agree(way: Way, person: Person, options: Options) -> Agreement:
 
 def _catch_up(way: Way) -> None:
     try:
-        with _until(_CATCH_UP_SECONDS, f"{way.destination.side} has not caught up: see `migrate status`", way.origin):
+        late = f"{way.destination.side} has not caught up: see `{way.sides.command('migrate status')}`"
+        with _until(_CATCH_UP_SECONDS, late, way.origin):
             stream.await_all(way.origin, way.stream)
     except stream.Stalled as error:
         log = "the source's log" if way.is_back else f"`{way.sides.target.command('logs')}`"

@@ -190,7 +190,7 @@ def _watch_copy(sides: Sides, person: Person) -> str:
             logs = sides.target.command("logs")
             return (
                 f"the copy keeps failing, and `{logs}` shows why: "
-                "fix the cause and run `migrate start` again, or run `migrate abort`"
+                f"fix the cause and run this command again, or run `{sides.command('migrate abort')}`"
             )
         last, until = found, person.seconds() + _REPORT_SECONDS
         while person.seconds() < until and sides.here.holds(

@@ -9,7 +9,6 @@ from lakebase_operator.cli.verbs.migrate.sides import Sides
 from lakebase_operator.postgres.psql import shown
 from lakebase_operator.user_messages import CommandFailed, names_text, size_text
 
-_AGAIN = "run `migrate abort`, and start again"
 _INTERRUPTED = {
     Step.PREPARING: "start",
     Step.COMPARED: "finish",
@@ -63,14 +62,19 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
     if sides.is_copy:
         health.next = (
             "this is a copy of the lakebase in which the migration was started (a branch or a restored backup): "
-            "`migrate finish --source-is-gone` allows writes in this copy without touching the source"
+            f"`{sides.command('migrate finish --source-is-gone')}` allows writes in this copy without touching the source"
         )
     elif verb := _INTERRUPTED.get(migration.step):
         health.next = f"if `migrate {verb}` is no longer running, run it again with the same options"
     elif migration.step is Step.KEEPING:
-        health.next = "`migrate back` moves the writes back to the source, and `migrate finish` gives up that option"
+        health.next = (
+            f"`{sides.command('migrate back')}` moves the writes back to the source, "
+            f"and `{sides.command('migrate finish')}` gives up that option"
+        )
         slot = stream.read_slot(sides.control, migration.name_back)
-        _note_slot(health, slot, "the lakebase", "run `migrate finish` to stop replicating to the source")
+        _note_slot(
+            health, slot, "the lakebase", f"run `{sides.command('migrate finish')}` to stop replicating to the source"
+        )
         if slot is not None and not slot.is_lost and not slot.is_read:
             health.problems.append(
                 "the source is not replicating changes from the lakebase: see the source's server log"
@@ -81,7 +85,7 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
         subscription = read_copy(sides, health, now_seconds)
         is_copying = health.copied_tables < health.tables
         if migration.step is Step.FOLLOWING:
-            health.next = "`migrate finish`"
+            health.next = f"`{sides.command('migrate finish')}`"
         elif not is_copying:
             health.next = "if `migrate start` is no longer running, run it again to build the indexes"
         try:
@@ -114,20 +118,21 @@ def read_copy(sides: Sides, health: Health, now_seconds: float) -> stream.Subscr
 
 def check_stream(sides: Sides, health: Health, subscription: stream.Subscription | None) -> stream.Slot | None:
     """Notes the lag, and the problems that do not pass by themselves."""
+    again = f"run `{sides.command('migrate abort')}`, and start again"
     # After a restore the slot is ahead of the lakebase: enabling the subscription would skip changes.
     if sides.is_restored:
         health.problems.append(
-            f"replication from the source was interrupted by a restore. {undo_advice(sides)}. Otherwise {_AGAIN}"
+            f"replication from the source was interrupted by a restore. {undo_advice(sides)}. Otherwise {again}"
         )
         return None
     if subscription is None or not subscription.is_enabled:
         health.problems.append(
-            f"replication from the source has stopped, because its subscription was disabled or dropped: {_AGAIN}"
+            f"replication from the source has stopped, because its subscription was disabled or dropped: {again}"
         )
     if subscription is not None and subscription.lacks_worker:
         health.problems.append("the lakebase has no worker free for the copy: raise max_logical_replication_workers")
     slot = stream.read_slot(sides.beside_source, sides.migration.name)
-    _note_slot(health, slot, "the source", _AGAIN)
+    _note_slot(health, slot, "the source", again)
     return slot
 
 

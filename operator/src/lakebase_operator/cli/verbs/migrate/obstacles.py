@@ -283,7 +283,7 @@ def table_notes(server: Server, tables: Sequence[Table]) -> Iterator[str]:
     if server.keeps_all_wal:
         yield (
             "the source keeps WAL until the lakebase has received it, so its disk can fill up: "
-            "watch `migrate status`, or set max_slot_wal_keep_size"
+            "watch the migration's status, or set max_slot_wal_keep_size"
         )
 
 

@@ -38,10 +38,15 @@ class Sides:
         found = [it for it in record.read_all(self.control) if database in (None, it.database)]
         if not found:
             which = f" of {database}" if database else ""
-            raise CommandFailed(f"{self.target.name} has no migration{which}: `migrate start` begins one")
+            start = self.target.command("migrate start", "--from", "URL")
+            raise CommandFailed(f"{self.target.name} has no migration{which}: `{start}` begins one")
         if found[1:]:
             raise CommandFailed(f"choose a migration with --database: {names_text([it.database for it in found])}")
         self.migration = found[0]
+
+    def command(self, verb: str) -> str:
+        """Returns the command line of a verb such as `migrate finish` for the chosen migration."""
+        return self.target.command(verb, f"--database={self.migration.database}")
 
     def advance(self, step: Step, **changes: object) -> None:
         """Stores the next step."""
