@@ -161,6 +161,47 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
     assert rows(owner, "TABLE shifted ORDER BY id") == [(2, "A"), (3, "B"), (4, "C")]
 
 
+def test_waiting_revert_gives_way_and_names_the_blocker(lakebase: LocalLakebase, app: Connection) -> None:
+    """Regression: it kept the other rows locked for 30 s, and then blamed "another session"."""
+    commit(app, "CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t SELECT generate_series(1, 100), 'right'")
+    xid = commit(app, "UPDATE t SET v = 'wrong'")
+    stored(lakebase)
+
+    with lakebase.connect() as holder:
+        holder.execute("BEGIN; SELECT FROM t WHERE id = 100 FOR UPDATE")
+        with lakebase.spawn("revert", xid, "--apply", "--skip-conflicts") as command:
+            try:
+                wait_for("the revert to wait for the row", lambda: command.poll() is not None or value(app, WAITS), 300)
+                commit(app, "SET LOCAL lock_timeout = '20s'; UPDATE t SET v = 'later' WHERE id = 1")
+            finally:
+                holder.execute("ROLLBACK")
+            _, errors = command.communicate()
+        assert command.returncode == 0, errors
+        assert f"waiting for process {value(holder, 'SELECT pg_backend_pid()')} (user app, " in errors
+
+    assert rows(app, "TABLE t EXCEPT SELECT generate_series(1, 100), 'right'") == [(1, "later")]
+
+
+def test_sequence_of_another_role_must_be_advanced_first(lakebase: LocalLakebase, app: Connection) -> None:
+    """The revert has only the rights of the tables' owners. Its own sequence counts down, and a session has cached numbers."""
+    with superuser(lakebase) as admin:
+        commit(admin, "CREATE SEQUENCE shared; GRANT USAGE ON shared TO app")
+        commit(
+            app,
+            "CREATE TABLE t (n int DEFAULT nextval('shared'), m int GENERATED ALWAYS AS IDENTITY (INCREMENT -1 CACHE 20))",
+            "INSERT INTO t SELECT FROM generate_series(1, 3)",
+        )
+        xid = commit(admin, "TRUNCATE t RESTART IDENTITY; ALTER SEQUENCE shared RESTART")
+        commit(app, "SELECT nextval('t_m_seq')")
+
+        errors = stored(lakebase).command("revert", xid, "--apply", check=False).stderr
+        assert rows(app, "TABLE t") == []
+        commit(admin, *re.findall(r"^  (SELECT setval.*)", errors, re.MULTILINE))
+        lakebase.command("revert", xid, "--apply")
+
+    assert rows(app, "INSERT INTO t DEFAULT VALUES RETURNING n, m < -3") == [(4, True)]
+
+
 def conflicts_of(told: str) -> dict[str, set[tuple[str | None, str]]]:
     """Returns the rows before the mistake that `revert --json` lists for each table with conflicts, and their reasons."""
     tables = (table for table in json.loads(told)["tables"] if table["conflicts"])
@@ -306,6 +347,7 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
     The statements of `--sql` have the same result, too.
 
     Regressions: each of these tables failed the whole revert, or got wrong values. The records stopped logical subscribers.
+    A restarted sequence handed out the numbers of restored rows again.
     """
     commit(app, AWKWARD)
     documents = "SELECT id, doc::text, (letter).body::text, status FROM docs ORDER BY id"
@@ -332,7 +374,7 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
 
         admin.execute(statements.removesuffix("COMMIT;\n").encode())
         by_statements = all_rows(admin)
-        admin.execute("ROLLBACK")
+        admin.execute("""ROLLBACK; ALTER SEQUENCE "Serial's_id_seq" RESTART""")
 
         told = lakebase.command("revert", *arguments, "--apply").stdout
 
@@ -369,7 +411,7 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
     assert rows(app, "SELECT id FROM bookings ORDER BY id") == [(1,), (3,)]
     assert rows(app, "TABLE prices ORDER BY id") == [(2, 1), (3, 2)]
     assert rows(app, "TABLE ev ORDER BY year") == [(20,), (40,), (50,)]
-    commit(app, told.partition("run:\n")[2])
+    assert "setval" in statements
     assert rows(app, """INSERT INTO "Serial's" DEFAULT VALUES RETURNING id""") == [(6,)]
 
 

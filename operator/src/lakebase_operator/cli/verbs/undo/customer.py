@@ -39,6 +39,7 @@ from lakebase_operator.cli.verbs.undo.steps import (
 )
 from lakebase_operator.cli.verbs.undo.tables import read_hidden, read_uniques
 from lakebase_operator.cli.verbs.undo.timeline import find_timeline
+from lakebase_operator.cli.verbs.undo.waiting import until_unblocked
 from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, written
@@ -142,26 +143,30 @@ def take_back_between(
     records.claim()
     person.progress("looking for the tables that the condition fits")
     scope = _find_scope(then, now, customer, choices)
-    with ExitStack() as stack:
-        # Closed before anything is locked: DDL that waited for these sessions would block the revert.
-        with ExitStack() as readers:
-            olds, news = (_open_rows(readers, person, it, scope, choices) for it in (then, now))
-            plan = _choose_rows(person, then, now, olds, news, choices)
-            present = stack.enter_context(open_present(now.shell, person, now.superuser, effect, plan, choices))
-            plan = _load(present, plan, olds, news)
-            shared = 0 if customer.takes_shared else _mark_shared(present.live, plan, olds, news)
-            _mark_removed_partitions(present.live, plan, olds, now.schema)
-            if moves:
-                shared += moves.mark(present.live, plan, olds, news, takes_shared=customer.takes_shared)
-        outcome = CustomerOutcome(
-            *(None, now.database, (), tuple(dict.fromkeys(choices.excepted)), ()),
-            moment=moment,
-            schema=records.schema,
-            chosen_tables=tuple(_chosen_tables(scope, now.schema)),
-            other_tables=tuple(TableReason(readable(name), why) for name, why in sorted(scope.left_out.items())),
-            shared_rows=shared,
-        )
-        return settle(present, [Stage(plan, records)], outcome) if plan else outcome
+
+    def attempt() -> CustomerOutcome:
+        with ExitStack() as stack:
+            # Closed before anything is locked: DDL that waited for these sessions would block the revert.
+            with ExitStack() as readers:
+                olds, news = (_open_rows(readers, person, it, scope, choices) for it in (then, now))
+                plan = _choose_rows(person, then, now, olds, news, choices)
+                present = stack.enter_context(open_present(now.shell, person, now.superuser, effect, plan, choices))
+                plan = _load(present, plan, olds, news)
+                shared = 0 if customer.takes_shared else _mark_shared(present.live, plan, olds, news)
+                _mark_removed_partitions(present.live, plan, olds, now.schema)
+                if moves:
+                    shared += moves.mark(present.live, plan, olds, news, takes_shared=customer.takes_shared)
+            outcome = CustomerOutcome(
+                *(None, now.database, (), tuple(dict.fromkeys(choices.excepted)), ()),
+                moment=moment,
+                schema=records.schema,
+                chosen_tables=tuple(_chosen_tables(scope, now.schema)),
+                other_tables=tuple(TableReason(readable(name), why) for name, why in sorted(scope.left_out.items())),
+                shared_rows=shared,
+            )
+            return settle(present, [Stage(plan, records)], outcome) if plan else outcome
+
+    return until_unblocked(person, now.superuser, attempt)
 
 
 def customer_text(outcome: CustomerOutcome, command: Commands, choices: Choices) -> str:

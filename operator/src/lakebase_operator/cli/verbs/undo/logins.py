@@ -6,7 +6,8 @@ also forge what its session prints, so nothing from here may become part of a su
 """
 
 import secrets
-from collections.abc import Collection, Generator, Sequence
+import time
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from contextlib import contextmanager
 
 from lakebase_operator.cli.person import Person
@@ -14,13 +15,14 @@ from lakebase_operator.cli.verbs.undo.application import application_settings
 from lakebase_operator.cli.verbs.undo.sessions import OWN_SETTINGS, readable
 from lakebase_operator.cli.verbs.undo.tables import HIDING_TABLES, oid_array
 from lakebase_operator.postgres.conninfo import make_conninfo
-from lakebase_operator.postgres.psql import SETTINGS, Database, Session, identifier, literal
+from lakebase_operator.postgres.psql import SETTINGS, Database, Overdue, Session, identifier, literal
 from lakebase_operator.postgres.scram_verifiers import new_verifier
 from lakebase_operator.postgres.settings import ROLE_SETTINGS, as_options
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 
 _PREFIX = "lakebase_undo_"
+_LOOK_SECONDS = 0.1
 _READING = "SET client_encoding = 'UTF8'; SET standard_conforming_strings = on; SET search_path = pg_catalog, pg_temp;"
 _RESET = f"{SETTINGS} {OWN_SETTINGS}"
 # Drops the role `{own}` and those of killed commands. One that has come to own something stays, without login or memberships.
@@ -54,6 +56,8 @@ class Confined(Session):
     the settings by which text and names are read are restored before each.
     """
 
+    while_waiting: Callable[[], None] | None = None
+    """Is called again and again while a statement runs."""
     _has_greeted = False
 
     def __init__(self, shell: PrimaryShell, database: Database, role: str) -> None:
@@ -70,6 +74,20 @@ class Confined(Session):
         encoded = f"pg_catalog.decode('{statements.encode().hex()}', 'hex')"
         confined = f"{_READING} SELECT pg_catalog.convert_from({encoded}, 'UTF8') \\gexec"
         super().send(confined if self._has_greeted else statements)
+
+    def stream(self) -> Iterator[bytes]:
+        """Also calls `while_waiting`."""
+        while look := self.while_waiting:
+            self.deadline = time.monotonic() + _LOOK_SECONDS
+            try:
+                yield from super().stream()
+            except Overdue:
+                look()
+            else:
+                return
+            finally:
+                self.deadline = None
+        yield from super().stream()
 
 
 def read_owners(session: Session, oids: Collection[int], *, trusts_owners: bool) -> list[str]:

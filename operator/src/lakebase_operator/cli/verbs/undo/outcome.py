@@ -69,9 +69,11 @@ class Outcome:
     reverted_by: int | None = None
     """The transaction that took the rows back; None if nothing was changed."""
     statements: tuple[str, ...] = ()
-    """What must be run after the revert, so that sequences do not hand out the numbers of restored rows."""
+    """How sequences are kept from handing out the numbers of restored rows, for a review. `--apply` does that itself."""
     transactions: tuple[int, ...] = ()
     """All mistakes, in the order of their commits."""
+    sequences: tuple[str, ...] = ()
+    """Those that the revert advances past the restored rows."""
 
     @property
     def rows(self) -> int:
@@ -168,6 +170,8 @@ def outcome_text(outcome: Outcome, command: Commands, choices: Choices, heading:
         )
         for table in tables:
             lines += _table_lines(table, outcome, f"{schema or f'recovered_{transaction}'}.conflicts" * applies)
+    if outcome.sequences:
+        lines.append(f"These sequences continue after the restored rows: {', '.join(outcome.sequences)}.")
     if outcome.left_out:
         lines.append(f"Skipped because of --except: {', '.join(outcome.left_out)}.")
     if outcome.catalogs:
@@ -186,11 +190,6 @@ def outcome_text(outcome: Outcome, command: Commands, choices: Choices, heading:
         lines.append(f"Nothing was changed. To revert, add --apply{' --skip-conflicts' * bool(outcome.conflicts)}.")
     elif not applies:
         lines.append("Nothing was changed. No row is free of conflicts.")
-    if outcome.statements:
-        lines.append(
-            "Restored rows have numbers that their sequences would hand out again. To prevent duplicate keys, run:"
-        )
-        lines += (f"  {statement}" for statement in outcome.statements)
     return "\n".join(lines)
 
 

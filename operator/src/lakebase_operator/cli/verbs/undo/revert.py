@@ -46,6 +46,7 @@ from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, readable
 from lakebase_operator.cli.verbs.undo.settling import RECOVER, Present, Stage, open_present, settle
 from lakebase_operator.cli.verbs.undo.steps import Steps, fetch_rows, note_writers, pair_rows
 from lakebase_operator.cli.verbs.undo.timeline import Timeline, find_timeline
+from lakebase_operator.cli.verbs.undo.waiting import until_unblocked
 from lakebase_operator.cli.verbs.undo.writers import Tracer, keep_replaced
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, written
 from lakebase_operator.postgres.psql import Session
@@ -127,14 +128,18 @@ def take_back(target: Target, person: Person, transactions: Sequence[int], choic
         for each in records:
             each.claim()
         old_tables = find_old_tables(superuser, plan)
-        present = stack.enter_context(open_present(search.shell, person, superuser, effect, plan, choices, old_tables))
-        notes = read_notes(superuser, present.live, plan, old_tables.values(), [it.schema for it in records])
-        stages = _load(present, mistakes, records, notes)
-        if kept and choices.applies:
-            # Conflicts may yet stop this run, and the next one needs the same rows.
-            branches.keep(kept.branch, KEPT_MINUTES)
-        _trace(present, Lineage(person, target, own.name if own else ""), mistakes, stages, notes)
-        outcome = settle(present, [it for it in stages if it.plan], _empty_outcome(mistakes, choices))
+
+        def attempt() -> Outcome:
+            with open_present(search.shell, person, superuser, effect, plan, choices, old_tables) as present:
+                notes = read_notes(superuser, present.live, plan, old_tables.values(), [it.schema for it in records])
+                stages = _load(present, mistakes, records, notes)
+                if kept and choices.applies:
+                    # Conflicts may yet stop this run, and the next one needs the same rows.
+                    branches.keep(kept.branch, KEPT_MINUTES)
+                _trace(present, Lineage(person, target, own.name if own else ""), mistakes, stages, notes)
+                return settle(present, [it for it in stages if it.plan], _empty_outcome(mistakes, choices))
+
+        outcome = until_unblocked(person, superuser, attempt)
         if kept and outcome.reverted_by is not None:
             branches.delete(kept.branch)
         if own and outcome.rows:

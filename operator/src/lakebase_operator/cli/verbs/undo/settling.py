@@ -16,7 +16,7 @@ from lakebase_operator.cli.verbs.undo.heirs import create_heirs, note_returned
 from lakebase_operator.cli.verbs.undo.logins import Confined, owners_session, read_owners, refuse_side_effects
 from lakebase_operator.cli.verbs.undo.outcome import Outcome, join_chunks, read_outcome
 from lakebase_operator.cli.verbs.undo.records import Records
-from lakebase_operator.cli.verbs.undo.sequences import sequence_statements
+from lakebase_operator.cli.verbs.undo.sequences import advance_sequences
 from lakebase_operator.cli.verbs.undo.sessions import PAST, readable
 from lakebase_operator.cli.verbs.undo.steps import Steps, count_steps, is_named
 from lakebase_operator.cli.verbs.undo.tables import (
@@ -28,6 +28,7 @@ from lakebase_operator.cli.verbs.undo.tables import (
     read_tables,
     read_uniques,
 )
+from lakebase_operator.cli.verbs.undo.waiting import giving_way
 from lakebase_operator.cli.verbs.undo.writers import create_traces, locate, note_carriers
 from lakebase_operator.cli.verbs.undo.writing import Written, carry_out, prepare_writing
 from lakebase_operator.postgres.psql import Session
@@ -111,36 +112,43 @@ def open_present(
 
 
 def settle[AnyOutcome: Outcome](present: Present, stages: Sequence[Stage], outcome: AnyOutcome) -> AnyOutcome:
-    """Writes the rows that have no conflict, and commits them if that is wanted. stages: the latest mistake first."""
+    """Writes the rows that have no conflict, and commits them if that is wanted.
+
+    stages: the latest mistake first. The caller must be an attempt of `until_unblocked`.
+    """
     live, choices, plan = present.live, present.choices, [steps for stage in stages for steps in stage.plan]
     for stage in stages if choices.applies else ():
         stage.records.prepare(stage.plan)
-    _lock_tables(live, plan, choices)
-    keys = read_foreign_keys(live, _oids(plan))
-    _check_owners(present, _touched(live, plan, keys))
-    prepare_writing(live)
-    results = [_take_back(present, stage, keys, stages[number + 1 :]) for number, stage in enumerate(stages)]
-    written = {steps: result for each in results for steps, result in each.items()}
-    tables = (
-        read_outcome(live, steps, stage.records.transaction, with_samples=not choices.applies)
-        for stage, each in reversed(list(zip(stages, results, strict=True)))
-        for steps in each
-    )
-    outcome = replace(outcome, tables=tuple(join_chunks(tables)))
-    commits = choices.applies and (choices.skips_conflicts or not outcome.conflicts) and outcome.rows > 0
-    if commits:
-        outcome = replace(outcome, statements=tuple(sequence_statements(present.superuser, live, list(written))))
-        # An UPDATE that waits for a row which was deleted and inserted again would miss it.
-        live.run(
-            "".join(f"LOCK ONLY {it.table.name} IN EXCLUSIVE MODE;" for it in written if written[it].has_reinserted)
+    with giving_way(present.superuser, live):
+        _lock_tables(live, plan, choices)
+        keys = read_foreign_keys(live, _oids(plan))
+        _check_owners(present, _touched(live, plan, keys))
+        prepare_writing(live)
+        results = [_take_back(present, stage, keys, stages[number + 1 :]) for number, stage in enumerate(stages)]
+        written = {steps: result for each in results for steps, result in each.items()}
+        tables = (
+            read_outcome(live, steps, stage.records.transaction, with_samples=not choices.applies)
+            for stage, each in reversed(list(zip(stages, results, strict=True)))
+            for steps in each
         )
-    refuse_side_effects(live, _oids(plan))
+        outcome = replace(outcome, tables=tuple(join_chunks(tables)))
+        commits = choices.applies and (choices.skips_conflicts or not outcome.conflicts) and outcome.rows > 0
+        if commits or not choices.applies:
+            advances = advance_sequences(present.superuser, live, list(written))
+            moved = tuple(it.sequence for it in advances if it.has_moved)
+            outcome = replace(outcome, sequences=moved, statements=tuple(it.statement for it in advances))
+        if commits:
+            # An UPDATE that waits for a row which was deleted and inserted again would miss it.
+            live.run(
+                "".join(f"LOCK ONLY {it.table.name} IN EXCLUSIVE MODE;" for it in written if written[it].has_reinserted)
+            )
+        refuse_side_effects(live, _oids(plan))
     if commits:
         outcome = replace(outcome, reverted_by=_commit(present, stages, results))
     for stage in stages if choices.applies else ():
         _keep_conflicts(present, stage)
     if choices.print_sql and not choices.applies:
-        _print_sql(present, written, choices.print_sql)
+        _print_sql(present, written, outcome.statements, choices.print_sql)
     return outcome
 
 
@@ -224,13 +232,16 @@ def _keep_conflicts(present: Present, stage: Stage) -> None:
         )
 
 
-def _print_sql(present: Present, written: Mapping[Steps, Written], print_line: Callable[[str], None]) -> None:
+def _print_sql(
+    present: Present, written: Mapping[Steps, Written], advances: Sequence[str], print_line: Callable[[str], None]
+) -> None:
     for line in review.SQL_BEGIN:
         print_line(line)
     for steps, result in written.items():
         for statement in review.statements(present.live, steps, result):
             print_line(statement)
-    print_line("COMMIT;")
+    for line in (*advances, "COMMIT;"):
+        print_line(line)
 
 
 def _oids(plan: Sequence[Steps]) -> list[int]:
