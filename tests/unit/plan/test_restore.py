@@ -283,6 +283,27 @@ def test_an_undo_is_sealed_only_if_subscriptions_may_run(subscriptions: int, age
     }
 
 
+@pytest.mark.parametrize("parameters", [{}, {"shared_preload_libraries": "pg_cron,timescaledb"}])
+@pytest.mark.long
+def test_jobs_start_only_after_the_switch(parameters: dict[str, str]) -> None:
+    """Regression: a job ran in both states. Without the manifest's libraries, ALTER SYSTEM may still load pg_cron."""
+    world = serving(postgres={"parameters": parameters})
+
+    def holds_jobs(branch: str) -> set[bool]:
+        files = (world.members.manifests[it.name].files for it in world.agents.values() if it.branch == branch)
+        return {"cron.launch_active_jobs" in it["compute.toml"] for it in files}
+
+    for ask in (lambda: ask_for_restore(world), lambda: world.ask(RequestKind.UNDO)):
+        ask()
+        state = reach(world, RestorePhase.COMMIT).restore
+        assert state is not None
+        assert (holds_jobs(state.from_branch), holds_jobs(state.branch)) == ({False}, {True})
+        until(world, lambda: world.host.status.restore is None)
+        assert not world.members.is_sealed(world.host.status.primary)
+        world.converge()
+        assert holds_jobs(state.branch) == {False}
+
+
 def without_activity(cluster: Declared, observed: Observed) -> Plan:
     """Plans without knowing whether subscriptions run, so that an undo is sealed."""
     return plan(cluster, replace(observed, activities={}))

@@ -13,7 +13,7 @@ NO_FOREIGN_TABLES = {"restrict_nonsystem_relation_kind": "foreign-table"}
 
 def sealed_settings(spec: ClusterSpec, loaded: Mapping[str, str]) -> dict[str, str]:
     """Returns the settings that override all others. loaded: the settings of declared extensions."""
-    held = (it for jobs in _jobs(spec, loaded, is_unknown=_is_unknown(spec, loaded)) for it in jobs.held_by.items())
+    held = (it for jobs in _jobs(spec, loaded) for it in jobs.held_by.items())
     return {"max_logical_replication_workers": "0", **NO_CRON_JOBS, **dict(held)}
 
 
@@ -21,12 +21,7 @@ def has_scheduled_jobs(spec: ClusterSpec, loaded: Mapping[str, str]) -> bool:
     """Whether PostgreSQL may load an extension with jobs, or has the setting for pg_cron's, which only a seal overrides."""
     has_cron = any(CRON in libraries_of(database) for database in spec.databases)
     has_setting = not NO_CRON_JOBS.keys().isdisjoint(map(str.lower, spec.postgres.parameters))
-    return has_cron or has_setting or bool(_jobs(spec, loaded, is_unknown=_is_unknown(spec, loaded)))
-
-
-def has_own_subscriptions(spec: ClusterSpec, loaded: Mapping[str, str]) -> bool:
-    """Whether the manifest loads an extension with subscriptions that `pg_subscription` does not list."""
-    return any(jobs.detach for jobs in _jobs(spec, loaded, is_unknown=False))
+    return has_cron or has_setting or bool(_jobs(spec, loaded))
 
 
 def _is_unknown(spec: ClusterSpec, loaded: Mapping[str, str]) -> bool:
@@ -35,7 +30,8 @@ def _is_unknown(spec: ClusterSpec, loaded: Mapping[str, str]) -> bool:
     return not has_list and (spec.bootstrap.import_ is not None or spec.bootstrap.restore is not None)
 
 
-def _jobs(spec: ClusterSpec, loaded: Mapping[str, str], *, is_unknown: bool) -> list[Jobs]:
+def _jobs(spec: ClusterSpec, loaded: Mapping[str, str]) -> list[Jobs]:
+    is_unknown = _is_unknown(spec, loaded)
     parameters = {name.lower(): value for name, value in spec.postgres.parameters.items()} | dict(loaded)
     libraries = listed_in(parameters.get(LIBRARIES, ""))
     return [needs.jobs for needs in NEEDS.values() if needs.jobs and (is_unknown or needs.library in libraries)]

@@ -13,7 +13,7 @@ from lakebase_operator.plan.cluster.extensions import wanted_preloads
 from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.resources.held_jobs import has_own_subscriptions, has_scheduled_jobs
+from lakebase_operator.resources.held_jobs import has_scheduled_jobs
 
 
 def first_start(draft: Draft) -> FirstStart | None:
@@ -52,23 +52,25 @@ def is_sealed(draft: Draft) -> bool:
     if draft.kind is Kind.SUCCESSOR and restore is not None and restore.upgrade is not None:
         # Until it is main, it may be given up: a publisher must not hear that it has applied a change. And logical slots
         # would miss what a job writes before they are created again.
-        return restore.has_subscriptions or _has_jobs(draft) or bool(draft.lender.slots)
+        return restore.has_subscriptions or has_jobs(draft) or bool(draft.lender.slots)
+    if draft.kind is Kind.SUCCESSOR and has_jobs(draft):
+        # Until it is main, the same jobs run in the present state.
+        return True
     if not draft.needs_preparation or draft.stored.bootstrap.declared:
         return False
     if not draft.borrows:
         # Nothing says whether a backup has subscriptions, and the owner still has the original's password.
         return not _has_lost_nothing(draft)
     if host is None:
-        if has_own_subscriptions(draft.spec, wanted_preloads(draft)):
-            return True
         if restore is None or restore.kind is RestoreKind.RESTORE:
             return restore is not None and restore.has_subscriptions
         return all(state.has_subscriptions for state in draft.lender.kept if state.branch == restore.branch)
     has_subscriptions = host.entry is None or host.entry.has_subscriptions
-    return has_subscriptions or bool(host.declared.on_create_sql) or _has_jobs(draft)
+    return has_subscriptions or bool(host.declared.on_create_sql) or has_jobs(draft)
 
 
-def _has_jobs(draft: Draft) -> bool:
+def has_jobs(draft: Draft) -> bool:
+    """Whether PostgreSQL may load a scheduler that only a seal holds back."""
     return has_scheduled_jobs(draft.spec, wanted_preloads(draft))
 
 
@@ -77,8 +79,8 @@ def _has_lost_nothing(draft: Draft) -> bool:
 
 
 def holds_jobs(draft: Draft) -> bool:
-    """Whether this is a branch whose scheduled jobs are not inactive yet."""
-    return draft.observed.host is not None and not draft.stored.bootstrap.declared
+    """Whether this is a branch whose scheduled jobs are not inactive yet, or a restored state that is not main yet."""
+    return draft.kind is Kind.SUCCESSOR or (draft.observed.host is not None and not draft.stored.bootstrap.declared)
 
 
 def note_prepared(draft: Draft, _log: Log) -> None:

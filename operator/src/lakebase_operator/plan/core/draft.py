@@ -101,8 +101,12 @@ class Draft:
     def needs_preparation(self) -> bool:
         """Whether the database began with the pages of another one, which may still run (`preparation.py`)."""
         restore = self.stored.restore
-        has_upgraded = restore is not None and restore.upgrade is not None and restore.phase is RestorePhase.FENCE
-        return self.borrows or self.stored.bootstrap.is_from_backup or has_upgraded
+        may_be_sealed = (
+            restore is not None
+            and restore.phase is RestorePhase.FENCE
+            and (restore.upgrade is not None or not self.stored.bootstrap.is_prepared)
+        )
+        return self.borrows or self.stored.bootstrap.is_from_backup or may_be_sealed
 
     @property
     def is_unprepared(self) -> bool:

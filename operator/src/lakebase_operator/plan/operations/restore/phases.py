@@ -11,6 +11,7 @@ from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.api.status import Grants, RestorePhase, RestoreState, Topic
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.pooler_pause import pause_poolers
+from lakebase_operator.plan.branch.preparation import has_jobs
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
 from lakebase_operator.plan.branch_model import ListedBranch, MakeBranch
 from lakebase_operator.plan.cluster.branch_list import is_removed, metadata_server, newest_main
@@ -36,7 +37,7 @@ from lakebase_operator.plan.reports import ComputeReport, ShardRange
 PREPARATION_MS_MAX = 600_000
 """A successor without progress for so long is given up. It needs seconds; the rest is room for a node that has to be added."""
 _UNSEALING_MS_MAX = 60_000
-"""An upgrade whose primary has not left its seal by then is recorded all the same, so that it can be undone."""
+"""A restore whose primary has not left its seal by then is recorded all the same, so that it can be undone."""
 _OLD_SHIPPER_MS_MAX = 10_000
 """Clients wait at most this long for the shipper of the state that is left to stop."""
 _ACTIVITY_AGE_MS_MAX = 3_000
@@ -178,7 +179,7 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
         # The present grants of the safekeepers stay, since they count restarts.
         known = {grant.member for grant in stored.safekeepers}
         safekeepers = (*stored.safekeepers, *(grant for grant in successor.safekeepers if grant.member not in known))
-        if restore.upgrade is not None:
+        if restore.upgrade is not None or has_jobs(draft):
             # Its primary may have to leave its seal before clients come (`preparation.py`).
             successor = successor.but(bootstrap=successor.bootstrap.but(is_prepared=False))
         draft.grant_state(successor)
@@ -223,7 +224,7 @@ def _finish(draft: Draft, restore: RestoreState) -> None:
     if left is not None and not left.end_of_log:
         draft.wait("waits for a majority of the safekeepers to lock the old primary out", Topic.RESTORE)
         return
-    if draft.is_unprepared and restore.upgrade and draft.since_ms(restore.phase_started_ms) <= _UNSEALING_MS_MAX:
+    if draft.is_unprepared and draft.since_ms(restore.phase_started_ms) <= _UNSEALING_MS_MAX:
         draft.wait("waits for the new primary to admit clients", Topic.RESTORE)
         return
     if has_stream(draft) and ships_other_log(draft) and draft.since_ms(restore.phase_started_ms) <= _OLD_SHIPPER_MS_MAX:
