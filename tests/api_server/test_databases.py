@@ -48,7 +48,9 @@ def test_a_database_follows_its_permission_and_keeps_its_name(
     lakebase.change(tenants={"namespaces": [namespace.name]})
     namespace.kubectl("wait", "lbdb/orders", "--for=condition=Ready", "--timeout=60s")
     texts = texts_of(cast("Object", namespace.get("secret", "orders-database")))
-    assert texts["uri"] == f"postgresql://orders:{texts['password']}@demo-rw.{home.name}.svc:5432/orders"
+    assert (
+        texts["uri"] == f"postgresql://orders:{texts['password']}@demo-rw.{home.name}.svc:5432/orders?sslmode=require"
+    )
     assert texts["ca.crt"] == texts_of(cast("Object", home.get("secret", "demo-ca")))["ca.crt"]
     assert "True" in namespace.kubectl("get", "lbdb", "--no-headers").split()
 

@@ -21,6 +21,7 @@ class SimulatedSite:
     local_proxy = ""
     has_volumes = True
     has_resources = True
+    requires_tls = False
     ends_with_term = False
     object_storage_url = "file:///objects"
 

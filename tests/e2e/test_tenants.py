@@ -51,7 +51,7 @@ def application(name: str) -> Document:
 
 def sql(namespace: Namespace, statement: str, database: str = "") -> str:
     """Runs a statement with a namespace's login, by default in its own database. Raises: CommandFailed."""
-    uri = f"${{URI%/*}}/{database}" if database else "$URI"
+    uri = f"${{URI%/*}}/{database}" if database else "${URI%?sslmode=require}"
     return namespace.kubectl("exec", "client", "--", "bash", "-c", f'psql "{uri}" -qAtX -c "$0"', statement).strip()
 
 

@@ -42,6 +42,7 @@ class Here:
     local_proxy = ""
     has_volumes = True
     has_resources = True
+    requires_tls = False
     ends_with_term = False
     object_storage_url = "file:///objects"
     superusers = ("postgres",)

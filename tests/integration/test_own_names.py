@@ -83,6 +83,7 @@ def test_declared_hostnames_pass_verify_full(lakebase: LocalLakebase, endpoint: 
     """The manifest has the names as people type them."""
     dsn = lakebase.dsn(**endpoint)
 
+    assert dsn.endswith("?sslmode=require")
     for host in (HOST, "eu.xn--bcher-kva.example", "192.0.2.7"):
         assert login(verified(lakebase, dsn, host)) == "app"
     assert "does not match host name" in login(verified(lakebase, dsn, "www.example.com"))

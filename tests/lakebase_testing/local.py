@@ -340,7 +340,7 @@ class LocalLakebase:
     def connect(self, *, read_only: bool = False) -> Connection:
         """Opens a connection in autocommit mode through an endpoint."""
         seconds = _WAKE_SECONDS if self.may_sleep else CONNECT_SECONDS
-        return psycopg.connect(f"{self.dsn(read_only=read_only)}?connect_timeout={seconds}", autocommit=True)
+        return psycopg.connect(self.dsn(read_only=read_only), connect_timeout=seconds, autocommit=True)
 
     @property
     def may_sleep(self) -> bool:
@@ -635,7 +635,7 @@ def time_of_first_write(dsn: str, statement: str, timeout_seconds: float = PATIE
     error = ""
     while time.monotonic() - began_at < timeout_seconds:
         try:
-            with psycopg.connect(f"{dsn}?connect_timeout=2", autocommit=True) as connection:
+            with psycopg.connect(dsn, connect_timeout=2, autocommit=True) as connection:
                 connection.execute(statement.encode())
                 return time.monotonic() - began_at
         except psycopg.OperationalError as problem:

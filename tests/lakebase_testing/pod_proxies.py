@@ -41,9 +41,9 @@ IDENTITY = Identity(cluster=str(uuid.uuid4()), branch=str(uuid.uuid4()))
 HBA = [
     'host all nobody, "far" 127.0.0.0 255.0.0.0 reject',
     "host all distant ::/127 reject",
-    "hostnossl all app all reject",
     "hostssl all certified all scram-sha-256 clientcert=verify-ca",
     "host all trusted all trust",
+    "hostnossl all trusted all trust",
 ]
 
 
@@ -66,7 +66,7 @@ class Scene(PodSite):
         self, host: str = "127.0.0.1", services: Services | None = None, family: IpFamily | None = None
     ) -> None:
         """host: PostgreSQL's address. With a family, members listen where the pods of such a cluster do, not only on loopback."""
-        super().__init__("", services, family or IpFamily.IPV4)
+        super().__init__("", services, family or IpFamily.IPV4, requires_tls=True)
         self._is_confined = family is None
         self.postgres_user = postgres_owner().pw_name
         self.root = scratch("proxy")

@@ -2,12 +2,12 @@
 
 import asyncio
 import base64
-from dataclasses import asdict
 from typing import cast
 
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from control_plane.clusters import demo
 from lakebase_operator.plan.model import (
     DeclareDatabase,
     Result,
@@ -19,6 +19,7 @@ from lakebase_operator.platform.kubernetes.watch_cache import texts_of
 from lakebase_operator.postgres.declare.bootstrap import Declaration
 from lakebase_operator.postgres.login import Login
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
+from lakebase_operator.resources.pg_hba import hba
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.operator_scene import (
     OWNER,
@@ -75,6 +76,25 @@ async def declare_login(found: Scene) -> None:
     async with asyncio.timeout(10):
         while (await found.observed()).lacks_login:
             assert await found.carry_out(DeclareDatabase("demo-0", "app", "app", ())) is Result.DONE
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+def test_only_a_new_lakebase_demands_tls_and_says_so(
+    store: ApiInMemory, monkeypatch: pytest.MonkeyPatch, is_new: bool
+) -> None:
+    """The clients of an earlier release's lakebase may not use TLS, and Node's `pg` would fail on the changed URI."""
+    Told(monkeypatch)
+    if is_new:
+        cast("Object", store.objects[f"{SHOP}/secrets/demo-ca"]["data"])["requires-tls"] = "eA=="
+
+    async def whole() -> str:
+        async with scene(store) as found:
+            await declare_login(found)
+            return hba(demo(), (await found.observed()).site)
+
+    assert ("hostnossl all,replication all all reject" in asyncio.run(whole())) == is_new
+    assert login_in(store)["uri"].endswith("/app?sslmode=require" if is_new else "/app")
+    assert login_in(store)["jdbc-uri"].endswith("&sslmode=require") == is_new
 
 
 def test_a_changed_password_reaches_postgresql_and_then_the_other_keys(
@@ -141,7 +161,7 @@ def test_an_upgrade_completes_secrets_and_sets_no_password(store: ApiInMemory, m
     """A user may have changed the password with `ALTER ROLE`, and an upgrade must not undo that."""
     told = Told(monkeypatch)
     login = Login("demo-rw.shop", 5432, "app", "drawn", "app")
-    bring(store, **{name: str(value) for name, value in asdict(login).items()}, uri=login.uri)
+    bring(store, **{name: str(value) for name, value in login.parts.items()}, uri=login.uri)
     made = {**metadata(OWNER, "demo-app"), "uid": "s"}
     store.write(f"{SHOP}/secrets/demo-app", {"metadata": made})
 

@@ -85,7 +85,7 @@ async def scene(answer: Handler, directory: Path) -> AsyncGenerator[Scene]:
         api = Api(access)
         objects = Objects(api, NAMESPACES, lambda _found, _is_gone: None)
         writer = ObjectWriter(api, objects, OWNER)
-        tenancy = Tenancy(writer, lambda: Credentials(authority, authority, authority))
+        tenancy = Tenancy(writer, lambda: Credentials(authority, authority, authority), lambda: True)
         watching = asyncio.create_task(objects.run())
         try:
             await objects.ready()
@@ -140,8 +140,8 @@ def test_each_database_gets_its_secret_or_the_cause(store: ApiInMemory, tmp_path
 
     texts = texts_of(store.objects[KINDS["Secret"].path("a", "brought-database")])
     login = {"user": "brought", "password": "p@ss:/ wörd", "dbname": "brought", "port": "5432"}
-    assert conninfo_to_dict(texts["uri"]) == {**login, "host": "demo-rw.shop.svc"}
-    assert conninfo_to_dict(texts["pooler-uri"]) == {**login, "host": "demo-pooler.shop.svc"}
+    assert conninfo_to_dict(texts["uri"]) == {**login, "host": "demo-rw.shop.svc", "sslmode": "require"}
+    assert conninfo_to_dict(texts["pooler-uri"]) == {**login, "host": "demo-pooler.shop.svc", "sslmode": "require"}
     assert texts["ca.crt"] == "the authority"
     assert all(it in store.objects.values() for it in foreign)
     assert KINDS["Secret"].path("b", "outside-database") not in store.objects

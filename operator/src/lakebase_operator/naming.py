@@ -84,6 +84,8 @@ _CLUSTER = re.compile(CLUSTER_PATTERN)
 MEMBER_ENDS = ("-sk", "-ps")
 """Suffixes forbidden in cluster names: the computes of `shop-sk` would have the same names as the safekeepers of `shop`."""
 
+PROBE_USER = "lakebase_probe"
+"""No role has this name, but PostgreSQL reveals that only after the password exchange."""
 POOLER_ROLE = "lakebase_pooler"
 """The PostgreSQL role as which PgBouncer looks up passwords. It can do nothing else."""
 LAKEHOUSE_ROLE = "lakebase_lakehouse"

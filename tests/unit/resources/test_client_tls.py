@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from control_plane.clusters import demo
 from control_plane.scenes import cluster, look, ready
 from lakebase_operator.api.allowed_changes import check_settings
 from lakebase_operator.api.branch import hosted
@@ -15,7 +16,7 @@ from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.roles_model import SetClientCertificate
 from lakebase_operator.resources.client_tls import certificate_name, common_name, with_certificates
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.pg_hba import hba, ident
+from lakebase_operator.resources.pg_hba import hba, ident, pooler_hba
 
 SITE = PodSite("s3://bucket")
 SHOP = {"name": "shop", "login": True, "clientCertificate": True}
@@ -178,3 +179,12 @@ def test_a_setting_that_may_be_overridden_is_reported(
     status = plan(declared, look(ready())).status
 
     assert (status.reason("SettingsOverridden") is not None) is is_reported
+
+
+@pytest.mark.parametrize(("line", "admits"), [("host all a 10.0.0.0/8 md5", False), ("hostnossl all a all md5", True)])
+def test_only_a_line_for_clients_without_tls_comes_before_the_demand(line: str, admits: bool) -> None:
+    """A user who only restricts the networks must not lose the demand."""
+    cluster, site = demo(postgres={"hba": [line]}), PodSite("s3://bucket", requires_tls=True)
+
+    for rules in (hba(cluster, site), pooler_hba(cluster, site)):
+        assert (rules.index(line) < rules.index("hostnossl all,replication all all reject")) == admits

@@ -19,26 +19,33 @@ class Login:
     user: str
     password: str
     dbname: str
+    requires_tls: bool = False
 
     def at(self, port: int) -> Login:
         """Returns the same login at another port."""
         return replace(self, port=port)
 
     @property
+    def parts(self) -> dict[str, str | int]:
+        """The address and the credentials, by libpq's names."""
+        return {name: value for name, value in asdict(self).items() if name != "requires_tls"}
+
+    @property
     def uri(self) -> str:
         """The connection URI, for libpq and most drivers."""
         credentials = f"{_quoted(self.user)}:{_quoted(self.password)}@" if self.user else ""
-        return f"postgresql://{credentials}{self._place}"
+        return f"postgresql://{credentials}{self._place}" + ("?sslmode=require" if self.requires_tls else "")
 
     @property
     def json(self) -> str:
         """The parts and the URI as a JSON object."""
-        return json.dumps({**asdict(self), "uri": self.uri}, indent=2)
+        return json.dumps({**self.parts, "uri": self.uri}, indent=2)
 
     @property
     def jdbc_uri(self) -> str:
         """The connection URI for JDBC."""
-        return f"jdbc:postgresql://{self._place}?user={_quoted(self.user)}&password={_quoted(self.password)}"
+        tls = "&sslmode=require" if self.requires_tls else ""
+        return f"jdbc:postgresql://{self._place}?user={_quoted(self.user)}&password={_quoted(self.password)}{tls}"
 
     @property
     def pgpass(self) -> str:

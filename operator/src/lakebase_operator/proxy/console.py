@@ -6,8 +6,9 @@ import struct
 from pathlib import Path
 
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
+from lakebase_operator.naming import PROBE_USER
 from lakebase_operator.proxy.sockets import pinned
-from lakebase_operator.proxy.startup_packet import PROBE_USER, startup_packet
+from lakebase_operator.proxy.startup_packet import startup_packet
 
 Row = dict[str, str]
 

@@ -2,8 +2,7 @@
 
 import struct
 
-# No role has this name, but PostgreSQL reveals that only after the password exchange.
-PROBE_USER = "lakebase_probe"
+from lakebase_operator.naming import PROBE_USER
 
 _PROTOCOL_3_0 = 196608
 

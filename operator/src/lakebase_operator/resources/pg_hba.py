@@ -8,11 +8,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.extension_needs import NEEDS
-from lakebase_operator.api.hba import for_major, with_ipv6
+from lakebase_operator.api.hba import fields_of, for_major, with_ipv6
 from lakebase_operator.api.pgbouncer_hba import pooler_line
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
 from lakebase_operator.api.roles import Ensure
-from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE, lakehouse, pooler_service
+from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE, PROBE_USER, lakehouse, pooler_service
 from lakebase_operator.resources.client_tls import hostnames_comment, ident_lines, pooler_lines, with_certificates
 from lakebase_operator.resources.postgres_metrics import user_queries
 from lakebase_operator.resources.site import Site
@@ -58,7 +58,9 @@ def hba(
         *_own_logins(site, loaded or {}),
     ]
     for_users = [
-        *(for_major(line, major) for line in with_ipv6(postgres.hba)),
+        # The operator's probe ends before the password. A rejection would be logged each time.
+        *([f"hostnossl postgres {PROBE_USER} all scram-sha-256"] if site.requires_tls else []),
+        *(for_major(line, major) for line in _declared(postgres.hba, site)),
         "local all all scram-sha-256",
         *superuser,
         *(f"host all all {network} scram-sha-256" for network in everywhere),
@@ -77,7 +79,7 @@ def pooler_hba(cluster: Declared, site: Site) -> str:
         f"host {CONSOLE} all all reject",
         *(f"host all,replication {role} all reject" for role in (CONSOLE, POOLER_ROLE, site.operator_role) if role),
         *pooler_lines(cluster.spec.certified_roles),
-        *filter(None, map(pooler_line, with_ipv6(postgres.hba))),
+        *filter(None, map(pooler_line, _declared(postgres.hba, site))),
         *(() if postgres.superuser_access else ("host all postgres all reject",)),
         "host all all all scram-sha-256",
     ]
@@ -110,6 +112,13 @@ def lake_replica_access(cluster: Declared, site: Site) -> dict[str, str]:
         "pg_hba.conf": f"local all,replication postgres {local_method}\n{mirror} map={IDENT_MAP}\n",
         "pg_ident.conf": "".join(f"{IDENT_MAP} {name} {role}\n" for name, role in maps),
     }
+
+
+def _declared(lines: Sequence[str], site: Site) -> list[str]:
+    """Returns the user's lines, and the one that demands TLS. That comes first, unless the user admits clients without TLS."""
+    demand = ["hostnossl all,replication all all reject"] if site.requires_tls else []
+    admits = any(it[:1] == ["hostnossl"] and it[-1] != "reject" for it in map(fields_of, lines))
+    return [*with_ipv6(lines), *demand] if admits else [*demand, *with_ipv6(lines)]
 
 
 def _own_logins(site: Site, loaded: Mapping[str, str]) -> Iterator[str]:

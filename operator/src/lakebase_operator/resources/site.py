@@ -98,6 +98,8 @@ class Site(Protocol):
     """
     has_volumes: bool
     """Whether members have disks of the declared sizes."""
+    requires_tls: bool
+    """Whether clients without TLS are rejected, unless the manifest has a rule for them."""
     has_resources: bool
     """Whether members get the declared processors and memory."""
     object_storage_url: str

@@ -38,7 +38,7 @@ from lakebase_operator.platform.kubernetes.custom_resources import (
     read_request,
     read_status,
 )
-from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata, texts_of
 from lakebase_operator.postgres.connection import Ask
 from lakebase_operator.postgres.login import Login
 from lakebase_operator.postgres.scram_verifiers import read_password
@@ -170,7 +170,18 @@ class KubernetesTarget(Target):
         password = read_password(base64.b64decode(encoded), f"`password` in Secret {secret}")
         service = naming.pooler_service if pooler else naming.read_only if read_only else naming.read_write
         port = PORTS[Port.READ_ONLY if pooler and read_only else Port.POSTGRES]
-        return Login(f"{service(name)}.{self.namespace}", port, found.name, password, found.database)
+        requires_tls = self._requires_tls(None if found.secret else stored)
+        return Login(f"{service(name)}.{self.namespace}", port, found.name, password, found.database, requires_tls)
+
+    def _requires_tls(self, login_secret: Object | None) -> bool:
+        """Follows the URI in a Secret that the operator wrote, if the user may read one. A role's Secret has no URI."""
+        try:
+            if login_secret is None or "uri" not in texts_of(login_secret):
+                login_secret = self.session.get("Secret", naming.application(self.name))
+        except ApiFailed as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+        return texts_of(login_secret).get("uri", "").endswith("?sslmode=require")
 
     def declared_spec(self) -> ClusterSpec:
         return self.manifest().spec

@@ -2,6 +2,7 @@
 
 import sys
 
+from lakebase_operator.cli.local.tls import with_tls
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.passwords import Passwords
@@ -34,4 +35,4 @@ def find_login(directory: Directory, *, read_only: bool, pooler: bool, user: str
         psql = directory.settings().engine.psql
         if not is_stopped(directory) and (refused := passwords.refused(directory.endpoint(endpoint), psql)):
             print(f"{invocation.program()}: {refused}", file=sys.stderr, flush=True)
-    return login
+    return with_tls(directory, login)

@@ -96,9 +96,10 @@ class LocalTarget(Target):
 
     def login(self, *, user: str | None = None) -> Login:
         from lakebase_operator.cli.local.logins import declared_login
+        from lakebase_operator.cli.local.tls import with_tls
 
         try:
-            return declared_login(self._directory, READ_WRITE, pooler=False, user=user)
+            return with_tls(self._directory, declared_login(self._directory, READ_WRITE, pooler=False, user=user))
         except NotReady as error:
             raise CommandFailed(str(error)) from error
 

@@ -49,6 +49,7 @@ class Address:
     """Empty without a pooler."""
     authority: str
     """The certificates that clients trust, in PEM."""
+    requires_tls: bool
 
 
 @dataclass(frozen=True)
@@ -90,7 +91,7 @@ async def ensure_secret(
         return _supplied_by(supplied or secret)
     source = supplied or (secret if texts_of(secret).get("password") else None)
     password = draw_password() if source is None else _password_in(source)
-    login = Login(address.host, PORTS[Port.POSTGRES], name, password, name)
+    login = Login(address.host, PORTS[Port.POSTGRES], name, password, name, address.requires_tls)
     texts = {**secret_keys(login), "ca.crt": address.authority}
     if address.pooler_host:
         texts["pooler-uri"] = replace(login, host=address.pooler_host).uri

@@ -12,8 +12,8 @@ import asyncio
 import base64
 import re
 import time
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
@@ -66,8 +66,8 @@ class StoredLogin:
 class Logins:
     """The Secrets with logins of one lakebase."""
 
-    def __init__(self, writer: ObjectWriter) -> None:
-        self._writer = writer
+    def __init__(self, writer: ObjectWriter, requires_tls: Callable[[], bool]) -> None:
+        self._writer, self._requires_tls = writer, requires_tls
         self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
         # For each Secret: the version last read, and whether it was complete and its password known to PostgreSQL.
         self._checked: dict[str, tuple[object, bool]] = {}
@@ -146,7 +146,8 @@ class Logins:
         if _NO_TEXT in found.get("password", ""):
             raise CallRefused(422, "no_text", f"the password in Secret {name} is no text in UTF-8: write another one")
         host = f"{naming.read_write(self._owner.name)}.{self._owner.namespace}"
-        login = Login(host, PORTS[Port.POSTGRES], user, found.get("password") or draw_password(), database)
+        password = found.get("password") or draw_password()
+        login = Login(host, PORTS[Port.POSTGRES], user, password, database, self._requires_tls())
         if self._is_supplied(name, secret):
             return await self._read_supplied(name, secret, login)
         if secret is not None and not is_ours(secret, self._owner):
@@ -216,7 +217,7 @@ def _hosts(key: str, text: str) -> list[str]:
 def secret_keys(login: Login) -> dict[str, str]:
     """Returns the keys of a Secret. Some values are there under several names, for different tools."""
     return {
-        **{key: str(value) for key, value in asdict(login).items()},
+        **{key: str(value) for key, value in login.parts.items()},
         "uri": login.uri,
         "username": login.user,
         "database": login.dbname,

@@ -115,7 +115,12 @@ class Observer:
             raise StatusUnreadable(f"the lakebase's objects cannot be read: {error}") from error
         roles = {name: member.role for name, member in members.items()}
         family, hint = self._parts.settings.ip_family, self._parts.authority.cluster()
-        site = PodSite(cluster.spec.object_storage.url, cluster.spec.services, family)
+        site = PodSite(
+            cluster.spec.object_storage.url,
+            cluster.spec.services,
+            family,
+            requires_tls=self._parts.authority.requires_tls(),
+        )
         polled = await self.poller.observe(
             cluster, site, stored, hint, roles, began_at, host=host, declared=declared, request=request
         )

@@ -65,10 +65,10 @@ class Parts:
         self.newest = Clients(_PodAddresses(objects, owner, self.authority.newest))
         """Clients that accept only certificates of the newest authority."""
         self.jobs = Jobs(writer, settings.pods)
-        self.logins = Logins(writer)
+        self.logins = Logins(writer, self.authority.requires_tls)
         self.requests = Requests(writer)
         self.role_secrets = RoleSecrets(api, owner)
-        self.tenancy = Tenancy(writer, self.authority.credentials)
+        self.tenancy = Tenancy(writer, self.authority.credentials, self.authority.requires_tls)
         self.unborn = set[str]()
         """New computes that have had no pod yet, and so are not lost. The observer removes each once it sees the pod."""
         self.exits = ProcessExits()

@@ -66,10 +66,12 @@ class _Known:
 class Tenancy(Background):
     """The Databases that name one lakebase."""
 
-    def __init__(self, writer: ObjectWriter, credentials: Callable[[], Credentials | None]) -> None:
+    def __init__(
+        self, writer: ObjectWriter, credentials: Callable[[], Credentials | None], requires_tls: Callable[[], bool]
+    ) -> None:
         """credentials: returns the operator's certificate, which comes with the lakebase's authority."""
         self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
-        self._credentials = credentials
+        self._credentials, self._requires_tls = credentials, requires_tls
         self.on_change: Callable[[], None] = lambda: None
         """Is called when `observe` has something new."""
         self._spec: ClusterSpec | None = None
@@ -170,7 +172,7 @@ class Tenancy(Background):
             return None
         name, domain = self._owner.name, f"{self._owner.namespace}.svc"
         pooler = f"{naming.pooler_service(name)}.{domain}" if spec.pooler is not None else ""
-        return Address(f"{naming.read_write(name)}.{domain}", pooler, files.authority.read_text())
+        return Address(f"{naming.read_write(name)}.{domain}", pooler, files.authority.read_text(), self._requires_tls())
 
     def _inputs(self, database: Object, address: Address | None) -> tuple[object, ...]:
         meta = metadata(database)

@@ -2,7 +2,6 @@
 
 import json
 import logging
-from dataclasses import asdict
 from pathlib import Path
 
 from lakebase_operator.api.database import DATABASES_MAX, Database
@@ -75,7 +74,7 @@ class DatabaseFiles:
 
 
 def _write(file: Path, login: Login) -> None:
-    write_durably(file, json.dumps({**asdict(login), "uri": login.uri}), mode=0o600)
+    write_durably(file, json.dumps({**login.parts, "uri": login.uri}), mode=0o600)
 
 
 def _read(file: Path) -> tuple[Tenant, str]:

@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -92,7 +91,7 @@ class Passwords:
 
     def keep(self, login: Login) -> None:
         """Writes the login of the declared user; durable on return."""
-        self._write(self.application_file, {**asdict(login), "uri": login.uri})
+        self._write(self.application_file, {**login.parts, "uri": login.uri})
 
     @staticmethod
     def _write(file: Path, content: Mapping[str, object]) -> None:

@@ -42,6 +42,7 @@ class LocalSite:
     has_volumes = False
     """The members' data directories share one disk."""
     has_resources = False
+    requires_tls = False
     """A manifest for large pods must run on a laptop, too, beside other lakebases."""
 
     def __init__(self, directory: Directory, settings: Settings, issuing: asyncio.Lock | None = None) -> None:

@@ -43,10 +43,16 @@ class PodSite:
     """A node that is cut off from the API server keeps sending clients to the old pod, which must not answer as a replica."""
 
     def __init__(
-        self, object_storage_url: str, services: Services | None = None, family: IpFamily = IpFamily.IPV4
+        self,
+        object_storage_url: str,
+        services: Services | None = None,
+        family: IpFamily = IpFamily.IPV4,
+        *,
+        requires_tls: bool = False,
     ) -> None:
         """family: the one by which the cluster's pods or Services are reached, unless a Service asks for both."""
         self.object_storage_url = object_storage_url
+        self.requires_tls = requires_tls
         self._services = services or Services()
         # Not `::` everywhere: the engine could not listen on a kernel without IPv6, and existing members would restart.
         self._listen_host = ANY_ADDRESS if family is IpFamily.IPV6 else ANY_IPV4
