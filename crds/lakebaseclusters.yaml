@@ -124,38 +124,20 @@ spec:
                         'primary_slot_name', 'recovery_end_command', 'recovery_target', 'recovery_target_inclusive', 'recovery_target_lsn',
                         'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'restore_command',
                         'unix_socket_directories', 'wal_segment_size']))
-                    - message: 'fsync is a setting that Lakebase makes itself: leave it out, or write on'
-                      rule: '!(''fsync'' in self) || self[''fsync''] in [''1'', ''ON'', ''On'', ''TRUE'', ''True'', ''YES'', ''Yes'',
-                        ''on'', ''true'', ''yes'']'
-                    - message: 'full_page_writes is a setting that Lakebase makes itself: leave it out, or write off'
-                      rule: '!(''full_page_writes'' in self) || self[''full_page_writes''] in [''0'', ''FALSE'', ''False'', ''NO'',
-                        ''No'', ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
-                    - message: 'wal_sync_method is a setting that Lakebase makes itself: leave it out, or write fdatasync'
-                      rule: '!(''wal_sync_method'' in self) || self[''wal_sync_method''] in [''FDATASYNC'', ''Fdatasync'', ''fdatasync'']'
-                    - message: 'restart_after_crash is a setting that Lakebase makes itself: leave it out, or write off'
-                      rule: '!(''restart_after_crash'' in self) || self[''restart_after_crash''] in [''0'', ''FALSE'', ''False'', ''NO'',
-                        ''No'', ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
-                    - message: 'wal_init_zero is a setting that Lakebase makes itself: leave it out, or write off'
-                      rule: '!(''wal_init_zero'' in self) || self[''wal_init_zero''] in [''0'', ''FALSE'', ''False'', ''NO'', ''No'',
-                        ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
-                    - message: 'archive_mode is a setting that Lakebase makes itself: leave it out, or write off'
-                      rule: '!(''archive_mode'' in self) || self[''archive_mode''] in [''0'', ''FALSE'', ''False'', ''NO'', ''No'',
-                        ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
-                    - message: 'summarize_wal is a setting that Lakebase makes itself: leave it out, or write off'
-                      rule: '!(''summarize_wal'' in self) || self[''summarize_wal''] in [''0'', ''FALSE'', ''False'', ''NO'', ''No'',
-                        ''OFF'', ''Off'', ''false'', ''no'', ''off'']'
-                    - message: 'recovery_prefetch is a setting that Lakebase makes itself: leave it out, or write try'
-                      rule: '!(''recovery_prefetch'' in self) || self[''recovery_prefetch''] in [''TRY'', ''Try'', ''try'']'
-                    - message: 'hot_standby is a setting that Lakebase makes itself: leave it out, or write on'
-                      rule: '!(''hot_standby'' in self) || self[''hot_standby''] in [''1'', ''ON'', ''On'', ''TRUE'', ''True'', ''YES'',
-                        ''Yes'', ''on'', ''true'', ''yes'']'
-                    - message: 'recovery_target_action is a setting that Lakebase makes itself: leave it out, or write promote'
-                      rule: '!(''recovery_target_action'' in self) || self[''recovery_target_action''] in [''PROMOTE'', ''Promote'',
-                        ''promote'']'
-                    - message: 'io_method is a setting that Lakebase makes itself: leave it out, or write sync'
-                      rule: '!(''io_method'' in self) || self[''io_method''] in [''SYNC'', ''Sync'', ''sync'']'
-                    - message: 'file_copy_method is a setting that Lakebase makes itself: leave it out, or write copy'
-                      rule: '!(''file_copy_method'' in self) || self[''file_copy_method''] in [''COPY'', ''Copy'', ''copy'']'
+                    - message: a setting that Lakebase makes itself has another value (`kubectl lakebase render -f FILE` names it)
+                      rule: (!('fsync' in self) || self['fsync'] in ['1', 'ON', 'On', 'TRUE', 'True', 'YES', 'Yes', 'on', 'true', 'yes'])
+                        && (!('full_page_writes' in self) || self['full_page_writes'] in ['0', 'FALSE', 'False', 'NO', 'No', 'OFF',
+                        'Off', 'false', 'no', 'off']) && (!('wal_sync_method' in self) || self['wal_sync_method'] in ['FDATASYNC', 'Fdatasync',
+                        'fdatasync']) && (!('restart_after_crash' in self) || self['restart_after_crash'] in ['0', 'FALSE', 'False',
+                        'NO', 'No', 'OFF', 'Off', 'false', 'no', 'off']) && (!('wal_init_zero' in self) || self['wal_init_zero'] in
+                        ['0', 'FALSE', 'False', 'NO', 'No', 'OFF', 'Off', 'false', 'no', 'off']) && (!('archive_mode' in self) || self['archive_mode']
+                        in ['0', 'FALSE', 'False', 'NO', 'No', 'OFF', 'Off', 'false', 'no', 'off']) && (!('summarize_wal' in self) ||
+                        self['summarize_wal'] in ['0', 'FALSE', 'False', 'NO', 'No', 'OFF', 'Off', 'false', 'no', 'off']) && (!('recovery_prefetch'
+                        in self) || self['recovery_prefetch'] in ['TRY', 'Try', 'try']) && (!('hot_standby' in self) || self['hot_standby']
+                        in ['1', 'ON', 'On', 'TRUE', 'True', 'YES', 'Yes', 'on', 'true', 'yes']) && (!('recovery_target_action' in self)
+                        || self['recovery_target_action'] in ['PROMOTE', 'Promote', 'promote']) && (!('io_method' in self) || self['io_method']
+                        in ['SYNC', 'Sync', 'sync']) && (!('file_copy_method' in self) || self['file_copy_method'] in ['COPY', 'Copy',
+                        'copy'])
                     - message: 'wal_level must be replica or logical: the log is what everything is made of'
                       rule: '!(''wal_level'' in self) || self[''wal_level''] != ''minimal'''
                     - message: 'synchronous_standby_names: leave it out, the safekeepers are the synchronous copies'

@@ -59,12 +59,12 @@ Parameters = Annotated[
                 f"self.all(name, !(name in {sorted(REFUSED.difference(FIXED_SPELLINGS))}))",
                 "a setting that Lakebase makes itself: leave it out (`kubectl lakebase render -f FILE` names it)",
             ),
-            *(
-                (
-                    f"!('{name}' in self) || self['{name}'] in {in_usual_cases(values)}",
-                    f"{name} is a setting that Lakebase makes itself: leave it out, or write {values[0]}",
-                )
-                for name, values in FIXED_SPELLINGS.items()
+            (
+                " && ".join(
+                    f"(!('{name}' in self) || self['{name}'] in {in_usual_cases(values)})"
+                    for name, values in FIXED_SPELLINGS.items()
+                ),
+                "a setting that Lakebase makes itself has another value (`kubectl lakebase render -f FILE` names it)",
             ),
             (
                 "!('wal_level' in self) || self['wal_level'] != 'minimal'",
