@@ -43,7 +43,8 @@ def promote(
     lakebase.check_running()
     only_lakebase(lakebase, "promote")
     if lakebase.accepted_spec().standby is None:
-        raise CommandFailed(f"{lakebase.name} has no spec.standby: to make a replica the primary, use `switchover`")
+        switchover = lakebase.command("switchover")
+        raise CommandFailed(f"{lakebase.name} has no spec.standby: to make a replica the primary, use `{switchover}`")
     status = lakebase.read_status()
     _check_not_failed(status)
     if status.is_being_promoted:

@@ -99,7 +99,7 @@ _RECORD_OBSTACLES = {
         SELECT slot_name FROM pg_replication_slots WHERE database = current_database() AND plugin <> 'pgoutput' ORDER BY 1""",
 }
 _NOTES = {
-    "only this database is migrated, not {}: run `migrate` for each one that you need": """
+    "only this database is migrated, not {}: migrate each one that you need": """
         SELECT datname FROM pg_database
         WHERE NOT datistemplate AND datname NOT IN (current_database(), 'postgres', 'rdsadmin') ORDER BY 1""",
     "the publications {} are not migrated: create them in the lakebase, and resynchronize their subscribers": """

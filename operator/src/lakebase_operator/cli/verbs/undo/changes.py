@@ -380,7 +380,7 @@ def _find_places(before: Session, after: Session, xid: int, fill_blocks: str, sh
     if any(session.holds(_WAS_VACUUMED) for session in (before, after)):
         raise CommandFailed(
             "a vacuum ran in the temporary branch, so some of the transaction's rows might not be found: "
-            "use `recover --table` to get a copy of the earlier rows"
+            "use `{recover --table TABLE --at MOMENT}` to get a copy of the earlier rows"
         )
 
 

@@ -49,7 +49,7 @@ def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignK
                     _mark_chain(live, *link)
     raise CommandFailed(
         f"each skipped row causes a conflict in another table, in a chain of more than {_ROUNDS_MAX} rows: "
-        "use `recover --table` to get a copy of the earlier rows"
+        "use `{recover --table TABLE --at MOMENT}` to get a copy of the earlier rows"
     )
 
 

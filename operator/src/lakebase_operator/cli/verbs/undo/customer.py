@@ -97,13 +97,14 @@ def take_back_customer(target: Target, person: Person, customer: Customer, choic
     """Previews or applies the revert. Raises: CommandFailed."""
     if not customer.conditions:
         raise CommandFailed(
-            "say whose rows go back, as in --where 'tenant_id = 7'. To take back all rows, use `restore`"
+            "say whose rows go back, as in --where 'tenant_id = 7'. "
+            "To take back all rows, restore the lakebase or reset the branch"
         )
     if (customer.to is None) == (customer.before is None):
         raise CommandFailed("--where needs one moment: give either --to or --before")
     advice = f"Remove that cause, and run the command again. {RECOVER}"
     with (
-        Effect("No rows were changed.") as effect,
+        Effect("No rows were changed.", target.command) as effect,
         explained((target.name, PAST), "revert the rows of --where", advice),
         ExitStack() as stack,
     ):

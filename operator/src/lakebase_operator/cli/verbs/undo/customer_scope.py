@@ -159,7 +159,8 @@ class Prober:
                     )
             if self._try([("", f"SELECT WHERE ({condition}\n)")])[0][0] == _FITS:
                 raise CommandFailed(
-                    f"--where: {_typed(condition)} names no column. To take back all rows, use `restore`"
+                    f"--where: {_typed(condition)} names no column. "
+                    "To take back all rows, restore the lakebase or reset the branch"
                 )
 
     def matches(self, tried: Sequence[Match], then: Schema, now: Schema) -> dict[Match, tuple[str, str]]:

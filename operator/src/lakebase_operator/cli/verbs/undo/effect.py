@@ -3,9 +3,10 @@
 import re
 from collections.abc import Collection, Generator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Self
 
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.user_messages import CommandFailed
@@ -32,13 +33,15 @@ class Effect:
     """What a command has changed so far. The command updates `text` just before and just after its commit."""
 
     text: str
+    command: Commands = field(default_factory=Commands)
+    """Fills the commands into the error's advice."""
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, CommandFailed | ProgramFailed | StatusUnreadable):
-            raise CommandFailed(f"{error}\n{self.text}") from error
+            raise CommandFailed(f"{self.command.fill(str(error))}\n{self.text}") from error
 
 
 @contextmanager

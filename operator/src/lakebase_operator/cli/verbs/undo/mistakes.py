@@ -135,7 +135,7 @@ def _search_databases(
                 return name, changes
     raise CommandFailed(
         f"transaction {end.xid} changed no row of a logged table in any database that accepts connections. "
-        "If it dropped a database, use `recover --database`"
+        "If it dropped a database, use `{recover --database NAME --at MOMENT}`"
     )
 
 

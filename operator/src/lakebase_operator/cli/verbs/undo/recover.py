@@ -29,7 +29,7 @@ def recover(
     timeout: float,
 ) -> str:
     """Returns the name of the copy, after printing it. With a table, the database is where that is. Raises: CommandFailed."""
-    with Effect(f"{UNCHANGED} No copy was made.") as effect:
+    with Effect(f"{UNCHANGED} No copy was made.", target.command) as effect:
         if at is None and before is None:
             raise CommandFailed("specify the moment to copy from, with --before TRANSACTION or --at MOMENT")
         if table is None and not trusts_owners:

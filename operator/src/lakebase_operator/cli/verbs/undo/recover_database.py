@@ -32,7 +32,7 @@ _HEAD_BYTES = 1 << 20
 _CREATION = re.compile(rb"^CREATE DATABASE \S+ WITH ", re.MULTILINE)
 _ADVICE = (
     "If the error names a role, an extension or a library that was removed since, add it again and repeat the command. "
-    "Otherwise, copy single tables with --table, or read the old data with `psql --at`."
+    "Otherwise, copy single tables with --table, or read the old data with `{psql --at MOMENT}`."
 )
 # How a copy can differ from its database. Each sentence takes the names that its query finds.
 _DIFFERENCES = {

@@ -112,7 +112,11 @@ def take_back(target: Target, person: Person, transactions: Sequence[int], choic
     """Previews or applies the revert. Raises: CommandFailed."""
     advice = f"Remove that cause, and run the command again. {RECOVER}"
     doing = f"revert transaction{'s' * (len(transactions) > 1)} {', '.join(map(str, transactions))}"
-    with Effect("No rows were changed.") as effect, explained((target.name, PAST), doing, advice), ExitStack() as stack:
+    with (
+        Effect("No rows were changed.", target.command) as effect,
+        explained((target.name, PAST), doing, advice),
+        ExitStack() as stack,
+    ):
         target.check_running()
         timelines = _find_timelines(target, person, transactions)
         branches = stack.enter_context(ThrowAways(target, person, choices.seconds))

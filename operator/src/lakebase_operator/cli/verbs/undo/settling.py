@@ -35,7 +35,7 @@ from lakebase_operator.postgres.psql import Session
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.user_messages import CommandFailed
 
-RECOVER = "To get a copy of a table's earlier rows, use `recover --table`."
+RECOVER = "To get a copy of a table's earlier rows, use `{recover --table TABLE --at MOMENT}`."
 
 # With 4MB, a million rows are joined in hundreds of batches. With the default target, ANALYZE reads 240 MB of each table.
 # Reading ahead in a temporary table can pin all its buffers, and fail with "no empty local buffer available".

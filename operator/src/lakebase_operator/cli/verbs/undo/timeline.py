@@ -103,6 +103,6 @@ def _find_in_parent(branch: Target, transaction: int, error: CommandFailed) -> t
     if host.branches.read(branch.name).spec.on_create_sql:
         raise CommandFailed(
             f"{committed}, before the branch {branch.name} was made. Its earlier rows would bypass the branch's onCreateSQL, "
-            f"which may mask data: use a branch without onCreateSQL, or run `{parent.command('revert')} {transaction}`"
+            f"which may mask data: use a branch without onCreateSQL, or run `{parent.command('revert', transaction)}`"
         )
     return Timeline(((branch, begin), *inherited.stretches), inherited.end), committed
