@@ -288,5 +288,7 @@ class FirstStart:
     """The database has every commit of an original that has stopped, so its subscriptions skip nothing."""
     keeps_passwords: bool = True
     """False: only the users that have Secrets of their own keep a password."""
+    keeps_jobs: bool = False
+    """The server can start no worker, so the extensions' tables of jobs stay as they were."""
     keeps_servers: bool = True
     """False: foreign servers are disconnected, and lose their passwords (`declare/other_servers.py`)."""

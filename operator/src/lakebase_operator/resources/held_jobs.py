@@ -9,6 +9,8 @@ from lakebase_operator.resources.preloads import LIBRARIES, libraries_of, listed
 NO_CRON_JOBS = {"cron.launch_active_jobs": "off"}
 NO_FOREIGN_TABLES = {"restrict_nonsystem_relation_kind": "foreign-table"}
 """For a temporary copy whose catalogs must stay as they were."""
+NO_WORKERS = {"max_worker_processes": "0"}
+"""For one whose tables of jobs must stay, too. Every scheduler is a background worker, and ALTER SYSTEM cannot override this."""
 
 
 def sealed_settings(spec: ClusterSpec, loaded: Mapping[str, str]) -> dict[str, str]:

@@ -6,14 +6,14 @@ operator, and runs neither subscriptions nor scheduled jobs. Leaving that costs 
 
 from lakebase_operator.api.branch_status import RestoreKind
 from lakebase_operator.api.quantities import format_lsn
-from lakebase_operator.naming import KEEPS_PASSWORDS, KEEPS_SERVERS
+from lakebase_operator.naming import KEEPS_JOBS, KEEPS_PASSWORDS, KEEPS_SERVERS
 from lakebase_operator.plan.branch.roles import awaits_entries
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.plan.cluster.extensions import wanted_preloads
 from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.resources.held_jobs import has_scheduled_jobs
+from lakebase_operator.resources.held_jobs import NO_WORKERS, has_scheduled_jobs
 
 
 def first_start(draft: Draft) -> FirstStart | None:
@@ -34,6 +34,7 @@ def first_start(draft: Draft) -> FirstStart | None:
             without_password=roles,
             is_from_backup=is_from_backup,
             keeps_passwords=host is None or KEEPS_PASSWORDS in host.declared.keeps,
+            keeps_jobs=_keeps_jobs(draft),
             keeps_servers=host is None or KEEPS_SERVERS in host.declared.keeps,
         )
     if lender.upgrade is not None:
@@ -71,7 +72,12 @@ def is_sealed(draft: Draft) -> bool:
 
 def has_jobs(draft: Draft) -> bool:
     """Whether PostgreSQL may load a scheduler that only a seal holds back."""
-    return has_scheduled_jobs(draft.spec, wanted_preloads(draft))
+    return not _keeps_jobs(draft) and has_scheduled_jobs(draft.spec, wanted_preloads(draft))
+
+
+def _keeps_jobs(draft: Draft) -> bool:
+    host, parameters = draft.observed.host, draft.spec.postgres.parameters
+    return host is not None and KEEPS_JOBS in host.declared.keeps and NO_WORKERS.items() <= parameters.items()
 
 
 def _has_lost_nothing(draft: Draft) -> bool:

@@ -25,14 +25,19 @@ AND (datname = current_setting('cron.database_name', true) OR %s AND NOT datiste
 
 
 def stop_jobs(connect: Callable[[str], Connection], connection: Connection, start: FirstStart) -> None:
-    """Stops all jobs of a branch or a restored backup. Elsewhere it stops only subscriptions, which would skip changes."""
+    """Stops all jobs of a branch or a restored backup. Elsewhere it stops only subscriptions, which would skip changes.
+
+    A temporary branch without workers keeps its jobs. If a person will use it, its subscriptions still lose their slots.
+    """
+    if start.keeps_jobs and start.keeps_servers:
+        return
     is_copy = start.kind is StartKind.BRANCH
     loaded = listed_in("".join(str(it) for (it,) in connection.execute("SHOW shared_preload_libraries")))
     installed = {name for (name,) in connection.execute("SELECT name FROM pg_available_extensions")}
     stopped = {
         name: needs.jobs
         for name, needs in NEEDS.items()
-        if needs.jobs and (is_copy or (needs.jobs.detach and not start.keeps_subscriptions))
+        if needs.jobs and ((is_copy and not start.keeps_jobs) or (needs.jobs.detach and not start.keeps_subscriptions))
         # An installed library may be loaded later, and a restored backup's manifest may lack the original's libraries.
         if needs.library in loaded or name in installed or start.is_from_backup
     }

@@ -207,10 +207,7 @@ def find_changes(
     names = sorted([*names, *(name for name in _DEFINITIONS if defined[name] != redefined[name])])
     for table in stored:
         # What a branch writes by itself hides what the transaction did to the same rows.
-        if table.has_cached_jobs and table.extension == "pg_cron":
-            if table.oid in oids or len({_digest(it, f"TABLE ONLY {table.name}") for it in (before, after)}) > 1:
-                obstacles.append((table, "the transaction changed pg_cron jobs, which cannot be reverted"))
-        elif table.oid in overwritten:
+        if table.oid in overwritten:
             why = (
                 "the table was written to in the temporary branch, so it is unknown whether the transaction changed it"
             )

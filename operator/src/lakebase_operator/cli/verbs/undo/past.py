@@ -15,8 +15,8 @@ from lakebase_operator.cli.target import FoundBranch, Target
 from lakebase_operator.cli.verbs.branch import await_ready, branch_manifest
 from lakebase_operator.cli.verbs.history import find_target
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect
-from lakebase_operator.naming import ANNOTATION_KEEPS, KEEPS_SERVERS
-from lakebase_operator.resources.held_jobs import NO_FOREIGN_TABLES
+from lakebase_operator.naming import ANNOTATION_KEEPS, KEEPS_JOBS, KEEPS_SERVERS
+from lakebase_operator.resources.held_jobs import NO_FOREIGN_TABLES, NO_WORKERS
 from lakebase_operator.user_messages import CommandFailed
 
 READ_ONLY = "-c default_transaction_read_only=on"
@@ -104,14 +104,17 @@ class ThrowAways:
         is_for_person: a person's SQL will run in it, so its foreign servers are disconnected. Otherwise they stay as they were,
         to be compared or copied, and a setting forbids the use of foreign tables.
         """
-        annotations = {**(annotations or {}), **({} if is_for_person else {ANNOTATION_KEEPS: KEEPS_SERVERS})}
+        keeps = KEEPS_JOBS if is_for_person else f"{KEEPS_JOBS},{KEEPS_SERVERS}"
+        annotations = {**(annotations or {}), ANNOTATION_KEEPS: keeps}
         spec = {
             "cluster": self._host.name,
             "parent": self._parent_name(parent),
             "at": moment or None,
             "expiresAfter": self._lifetime,
             # A vacuum would remove the traces by which `revert` finds a transaction's rows.
-            "postgres": {"parameters": {"autovacuum": "off", **({} if is_for_person else NO_FOREIGN_TABLES)}},
+            "postgres": {
+                "parameters": {"autovacuum": "off", **NO_WORKERS, **({} if is_for_person else NO_FOREIGN_TABLES)}
+            },
         }
 
         def create(*statements: str) -> str:
