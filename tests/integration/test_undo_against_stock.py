@@ -613,7 +613,7 @@ def test_planted_bug_for_one_customer_is_noticed(
 
     monkeypatch.setattr(Confined, "send", spoil)
 
-    with pytest.raises(AssertionError, match=r"^the rows"):
+    with pytest.raises(AssertionError, match=r"^the (rows|conflicts)"):
         drawn_customers.judge_customer(lakebase, stock, 1, fails_over=False)
 
 

@@ -182,6 +182,12 @@ def _tangles(ours: int, other: int) -> list[Tangle]:
             "other rows refer to it by users_favorite_fkey",
         ),
         Tangle(
+            f"INSERT INTO projects VALUES (-7, {other}, 'renumbered')",
+            f"UPDATE projects SET id = -17, tenant_id = {ours} WHERE id = -7",
+            "projects",
+            "it has moved from or to another customer",
+        ),
+        Tangle(
             f"INSERT INTO audit VALUES ({ours}, 'given')",
             f"UPDATE audit SET tenant_id = {other} WHERE line = 'given'",
             "audit",

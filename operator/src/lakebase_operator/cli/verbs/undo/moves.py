@@ -1,7 +1,7 @@
 """Finds the rows that have moved between customers, where no key shows that. Read next: `lineage.py`.
 
-In a table without a key, or with the customer's column in its key, such a row looks deleted or inserted. Taking that back would
-double the row, or lose it.
+Such a row looks deleted or inserted if its key has changed too, as it must in a *blind* table: one without a key, or with the
+customer's column in its key. Taking that back would double the row, or lose it.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -30,15 +30,17 @@ class Moves:
     ) -> int:
         """Gives the steps of such rows a conflict. Raises: CommandFailed.
 
-        Where the history cannot tell, all deleted and inserted rows get one, unless `takes_shared`. Returns their number.
+        Where the history cannot tell, a blind table's deleted and inserted rows get one, unless `takes_shared`.
+        Returns their number.
         """
         blind = [it for it in plan if it.key is None or set(it.key.columns) & olds.deciding_columns(it.table.root)]
         rewritten = {
             it.root for it in news.schema.tables.values() if olds.schema.tables.get(it.oid, it).file != it.file
         }
         unknown = {it: "its table was rewritten or truncated" for it in blind if it.table.root in rewritten}
+        rekeyed = [] if takes_shared else [it for it in plan if it not in blind and _has_lost_or_gained(live, it)]
         try:
-            self._mark_followed(live, [it for it in blind if it not in unknown], olds, news)
+            self._mark_followed(live, [it for it in (*blind, *rekeyed) if it.table.root not in rewritten], olds, news)
         except Unreadable as error:
             self.lineage.person.remark(f"rows cannot be followed between customers: {error}")
             unknown = dict.fromkeys(blind, "the WAL cannot be read") | unknown
@@ -70,6 +72,10 @@ class Moves:
                 for steps, places in starts.items():
                     if tids := ",".join(f'"{it.tid}"' for it in places if it in moved):
                         _mark(live, steps, MOVED, f"{at} IN (SELECT unnest('{{{tids}}}'::tid[]))")
+
+
+def _has_lost_or_gained(live: Session, steps: Steps) -> bool:
+    return live.holds(f"EXISTS (SELECT FROM {steps.name} s WHERE conflict IS NULL AND NOT ({IS_UPDATE}))")
 
 
 def _places(live: Session, steps: Steps, at: str) -> Collection[Place]:
