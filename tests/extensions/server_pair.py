@@ -57,6 +57,18 @@ class Server:
         with self.connect() as connection:
             return [it for (it,) in connection.execute("SELECT datname FROM pg_database ORDER BY 1") if it not in _OWN]
 
+    def copy(self, database: str, name: str) -> None:
+        """Makes a database from a template, in which no worker of an extension may stay connected."""
+        template, sessions = (
+            Identifier(database),
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s",
+        )
+        with self.connect() as connection:
+            connection.execute(SQL("ALTER DATABASE {} ALLOW_CONNECTIONS false").format(template))
+            connection.execute(sessions, [database])
+            connection.execute(SQL("CREATE DATABASE {} TEMPLATE {}").format(Identifier(name), template))
+            connection.execute(SQL("ALTER DATABASE {} ALLOW_CONNECTIONS true").format(template))
+
     def clear(self) -> None:
         """Drops the slots, databases and roles of a suite."""
         with self.connect() as connection:

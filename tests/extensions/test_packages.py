@@ -42,6 +42,8 @@ WHERE relkind IN ('r', 'm') AND relispopulated AND relpersistence = 'p'
 _METHODS = "SELECT DISTINCT amname FROM pg_class JOIN pg_am am ON am.oid = relam WHERE am.oid >= 16384 AND amtype = 'i'"
 # A start on an empty disk skips up to 32 values of a sequence, and each dump has a random token.
 _UNSTABLE = re.compile(r"SELECT pg_catalog.setval|\\(un)?restrict")
+# Begins the name of a database that was made from another one.
+_COPY = "copy_of_"
 
 
 def names_of(suite: Suite) -> list[str]:
@@ -137,6 +139,8 @@ def test_suite_gives_the_output_of_stock_postgres_and_its_data_outlive_the_prima
     assert write_workloads(suite, pair.server, list(workloads)) == expected
     rows = assert_outlives_the_primary(suite, pair)
     assert answers(suite, pair.server, list(workloads)) == expected
+    if suite.database == "app":
+        assert answers(suite, pair.server, list(workloads), _COPY) == expected
 
     differing, count = sorted(name for name, lines in found.items() if lines), len(ours.outputs)
     print(f"{suite.name}: {len(theirs.as_expected)} of {count} tests as expected on stock, {rows} rows compared")
@@ -152,13 +156,13 @@ def test_suite_gives_the_output_of_stock_postgres_and_its_data_outlive_the_prima
         pairs.keep(pair)
 
 
-def connect_for_workloads(suite: Suite, server: Server) -> Connection:
+def connect_for_workloads(suite: Suite, server: Server, prefix: str = "") -> Connection:
     """Connects to a database without the suite's leftovers, unless the extension works in only one."""
     name = "workload" if suite.database == "app" else suite.database
     if name not in server.databases():
         with server.connect() as connection:
             connection.execute(f"CREATE DATABASE {name} TEMPLATE template0".encode())
-    connection = server.connect(name)
+    connection = server.connect(prefix + name)
     # No manifest declares this database, so the operator loads nothing in it.
     for library in filter(None, (needs_of(it).session_library for it in names_of(suite) if it in WORKLOADS)):
         connection.execute(f"LOAD '{library}'".encode())
@@ -174,17 +178,17 @@ def write_workloads(suite: Suite, server: Server, names: list[str]) -> list[obje
     return answers(suite, server, names)
 
 
-def answers(suite: Suite, server: Server, names: list[str]) -> list[object]:
-    """Returns what the workloads' queries find."""
+def answers(suite: Suite, server: Server, names: list[str], prefix: str = "") -> list[object]:
+    """Returns what the workloads' queries find. prefix: of the database's name."""
     found: list[object] = []
     for name in names:
-        with connect_for_workloads(suite, server) as connection:
+        with connect_for_workloads(suite, server, prefix) as connection:
             found.append(WORKLOADS[name].answers(connection))
     return found
 
 
 def assert_outlives_the_primary(suite: Suite, pair: Pair) -> int:
-    """Kills the primary with its disk, and compares all databases; returns the number of rows in their tables."""
+    """Copies each database, kills the primary with its disk, and compares all databases; returns the rows of the originals."""
     server, read = pair.server, {it for name in names_of(suite) if name in WORKLOADS for it in WORKLOADS[name].methods}
     for database in server.databases():
         with server.connect(database) as connection:
@@ -192,10 +196,16 @@ def assert_outlives_the_primary(suite: Suite, pair: Pair) -> int:
     create_if_missing(suite, server)
     tables, dumped = contents(suite, server), dumps(suite, server)
     assert tables
+    # Otherwise the extension works in only one database.
+    copied = server.databases() if suite.database == "app" else []
+    for database in copied:
+        server.copy(database, _COPY + database)
+    in_copies = {_COPY + table: rows for table, rows in tables.items() if table.partition(" ")[0] in copied}
+    dumped |= {name: lines for name, lines in dumps(suite, server).items() if name.startswith(_COPY)}
 
     pair.lose_primary()
 
-    assert contents(suite, server) == tables
+    assert contents(suite, server) == tables | in_copies
     assert dumps(suite, server) == dumped
     assert pair.fetched_blocks() > 0
     return rows_in(tables)
