@@ -128,13 +128,15 @@ _PG_init(void)
 
 /* Makes a new page before it registers it, and asks for no image. In PostgreSQL, full_page_writes adds one. */
 static void
-add_with_generic_wal(Relation table, Buffer buffer, int64 amount)
+add_with_generic_wal(Relation table, Buffer buffer, int64 amount, bool is_early)
 {
 	GenericXLogState *state = GenericXLogStart(table);
 
 	LockBuffer(buffer, BUFFER_LOCK_EXCLUSIVE);
-	change(BufferGetPage(buffer), ADD, 0);
-	change(GenericXLogRegisterBuffer(state, buffer, 0), ADD, amount);
+	change(BufferGetPage(buffer), ADD, is_early ? amount : 0);
+	if (is_early)
+		MarkBufferDirty(buffer);
+	change(GenericXLogRegisterBuffer(state, buffer, 0), ADD, is_early ? 0 : amount);
 	GenericXLogFinish(state);
 	UnlockReleaseBuffer(buffer);
 }
@@ -163,9 +165,19 @@ counter_add(PG_FUNCTION_ARGS)
 
 	/* With an id, the commit flushes the record. */
 	GetCurrentTransactionId();
-	if (strcmp(way, "generic") == 0)
+	if (strcmp(way, "never_logged") == 0 || (strcmp(way, "logged_once") == 0 && !is_new))
 	{
-		add_with_generic_wal(table, buffer, amount);
+		LockBuffer(buffer, BUFFER_LOCK_EXCLUSIVE);
+		change(page, ADD_IN_HOLE, amount);
+		MarkBufferDirty(buffer);
+		LockBuffer(buffer, BUFFER_LOCK_UNLOCK);
+		ReleaseBuffer(buffer);
+		relation_close(table, NoLock);
+		PG_RETURN_VOID();
+	}
+	if (strstr(way, "generic"))
+	{
+		add_with_generic_wal(table, buffer, amount, strcmp(way, "changed_before_generic") == 0);
 		relation_close(table, NoLock);
 		PG_RETURN_VOID();
 	}
@@ -197,6 +209,8 @@ counter_add(PG_FUNCTION_ARGS)
 	if (BufferIsValid(witness))
 		XLogRegisterBuffer(2, witness, REGBUF_STANDARD | REGBUF_NO_IMAGE | REGBUF_NO_CHANGE);
 	PageSetLSN(page, XLogInsert(manager, kind | (strstr(way, "special") ? XLR_SPECIAL_REL_UPDATE : 0)));
+	if (strcmp(way, "changed_late") == 0)
+		change(page, ADD, 1);
 	if (is_critical)
 		END_CRIT_SECTION();
 	UnlockReleaseBuffer(buffer);

@@ -6,6 +6,7 @@ from lakebase_testing.documents import TOP
 from lakebase_testing.postgres import Connection, compile_extension, value
 
 # The ways to register a block, each with a table of that name. A witness is a second block that the record does not change.
+# The last four make changes that are in none of their records.
 WAYS = (
     "plain",
     "standard",
@@ -16,6 +17,10 @@ WAYS = (
     "pinned_witness",
     "generic",
     "builtin_witness",
+    "never_logged",
+    "logged_once",
+    "changed_late",
+    "changed_before_generic",
 )
 _BLOCKS = 40
 _FUNCTIONS = (

@@ -4,14 +4,16 @@
 //! them: page servers, replicas and stock standbys take the page from the image. No setting is involved, so none can switch it off.
 //! The resource manager is named only by the last call, so an extension's records of PostgreSQL's own kinds get images, too.
 //! In generic WAL only a page's first record gets one. PostgreSQL's own calls do not pass here.
+//! Changes that an extension does not log get an image, too (`unlogged_changes.rs`).
 //!
 //! The agent checks each record again (`wal/src/shapes.rs`). Read next: `docs/internals/custom-wal.md`.
 #![allow(unsafe_code, reason = "stands between extensions and PostgreSQL's functions that write WAL")]
 
 mod absent_managers;
 mod unchanged_buffers;
+mod unlogged_changes;
 
-use crate::{open_relation::Locator, page, program_memory, report, trust::symbol};
+use crate::{open_relation::Locator, page, program_memory, report, server, trust::symbol};
 pub use absent_managers::stand_in_for_absent_managers;
 use core::{
     cell::Cell,
@@ -39,6 +41,8 @@ const GENERIC_IMAGE: c_int = 1;
 const FIRST_LSN: u64 = 1 << 20;
 /// Block references of a record (`XLR_MAX_BLOCK_ID` + 1).
 const BLOCKS_MAX: usize = 33;
+/// Bytes of `BufferDescPadded`.
+const DESCRIPTOR_BYTES: usize = 64;
 /// `ERROR`, and `ERRCODE_FEATURE_NOT_SUPPORTED` (0A000).
 const ERROR: c_int = 21;
 const NOT_SUPPORTED: c_int = 17 << 6;
@@ -52,9 +56,12 @@ struct Registered {
     unchanged: [Option<Unchanged>; BLOCKS_MAX],
     has_changed_page: bool,
     lacks_page: bool,
+    /// The record is not inserted yet. PostgreSQL can assemble only one at a time.
+    is_begun: bool,
 }
 
-const NOTHING: Registered = Registered { unchanged: [None; BLOCKS_MAX], has_changed_page: false, lacks_page: false };
+const NOTHING: Registered =
+    Registered { unchanged: [None; BLOCKS_MAX], has_changed_page: false, lacks_page: false, is_begun: false };
 
 thread_local! {
     static REGISTERED: Cell<Registered> = const { Cell::new(NOTHING) };
@@ -63,16 +70,17 @@ thread_local! {
 /// Gives the following functions to all libraries that PostgreSQL will load. The constructor calls this once, after all other
 /// modules have looked up PostgreSQL's own.
 pub fn prepare() {
-    let Some(found) = Postgres::find() else { return };
+    let (Some(found), Some(for_buffers)) = (Postgres::find(), unlogged_changes::prepare()) else { return };
     POSTGRES.get_or_init(|| found);
     absent_managers::prepare();
-    for (name, function) in [
+    let for_records = [
         (c"XLogBeginInsert", begin as *const c_void),
         (c"XLogRegisterBuffer", register_buffer as *const c_void),
         (c"XLogRegisterBlock", register_block as *const c_void),
         (c"XLogInsert", insert as *const c_void),
         (c"GenericXLogRegisterBuffer", register_generic as *const c_void),
-    ] {
+    ];
+    for (name, function) in for_records.into_iter().chain(for_buffers) {
         // SAFETY: each function has the type of PostgreSQL's, and the process has one thread before `main`.
         if let Err(error) = unsafe { program_memory::export_instead(name, function) } {
             let name = name.to_string_lossy();
@@ -85,10 +93,15 @@ fn postgres() -> &'static Postgres {
     POSTGRES.get().unwrap_or_else(|| unreachable!("the functions are kept before `main`"))
 }
 
+fn is_assembling() -> bool {
+    REGISTERED.get().is_begun
+}
+
 // Extensions call the next five, mostly in a critical section. An error leaves by `longjmp`, so nothing here may need a drop.
 
 unsafe extern "C" fn begin() {
-    REGISTERED.set(NOTHING);
+    REGISTERED.set(Registered { is_begun: true, ..NOTHING });
+    unlogged_changes::note_begun();
     // SAFETY: the caller's call.
     unsafe { (postgres().begin)() };
 }
@@ -99,6 +112,7 @@ unsafe extern "C" fn register_buffer(id: u8, buffer: c_int, flags: u8) {
     let mut registered = REGISTERED.get();
     if flags & NO_CHANGE == 0 {
         registered.has_changed_page = true;
+        unlogged_changes::note_registered(buffer);
     } else if buffer > 0 {
         // PostgreSQL has just accepted the number.
         registered.unchanged[usize::from(id)]
@@ -120,7 +134,8 @@ unsafe extern "C" fn register_block(id: u8, file: *mut c_void, fork: c_int, bloc
 
 /// A record that cannot be stored is an error if that is safe. If not, it is inserted, and the agent restarts PostgreSQL without it.
 unsafe extern "C" fn insert(manager: u8, info: u8) -> u64 {
-    let (postgres, Registered { unchanged, has_changed_page, lacks_page }) = (postgres(), REGISTERED.replace(NOTHING));
+    let (postgres, Registered { unchanged, has_changed_page, lacks_page, .. }) =
+        (postgres(), REGISTERED.replace(NOTHING));
     let (is_custom, may_abort) = (manager >= CUSTOM_FIRST, postgres.may_abort(has_changed_page));
     if is_custom && may_abort && info & SPECIAL_UPDATE != 0 {
         postgres.refuse(manager, c"The record changes relation files outside the blocks that it registers.");
@@ -141,6 +156,7 @@ unsafe extern "C" fn insert(manager: u8, info: u8) -> u64 {
     });
     // SAFETY: the caller's arguments.
     let end_lsn = unsafe { (postgres.insert)(manager, info) };
+    unlogged_changes::note_inserted();
     for lock in locks {
         if let Some(Lock::Taken(lock)) = lock {
             // SAFETY: this call has taken it.
@@ -158,7 +174,9 @@ unsafe extern "C" fn register_generic(state: *mut c_void, buffer: c_int, flags: 
     unsafe {
         let bytes_at = |at: u64| postgres.pages.load(Relaxed).add(at as usize).cast::<[u8; 8]>().read();
         let is_new = buffer > 0 && page::lsn(&bytes_at, (buffer - 1) as u64 * BLOCK_BYTES) < FIRST_LSN;
-        (postgres.register_generic)(state, buffer, if is_new { flags | GENERIC_IMAGE } else { flags })
+        // A generic record has only the changes that follow.
+        let needs_image = is_new || unlogged_changes::is_changed(buffer);
+        (postgres.register_generic)(state, buffer, if needs_image { flags | GENERIC_IMAGE } else { flags })
     }
 }
 
@@ -211,6 +229,20 @@ impl Postgres {
                 end_error: transmute(symbol(c"errfinish")?),
             })
         }
+    }
+
+    /// The relation, the fork and the block of a pinned buffer.
+    fn place_of(&self, buffer: c_int) -> (Locator, c_int, u32) {
+        let mut place = (Locator { tablespace: 0, database: 0, relation: 0 }, 0, 0);
+        // SAFETY: only reads the buffer's descriptor.
+        unsafe { (self.tag_of)(buffer, &raw mut place.0, &raw mut place.1, &raw mut place.2) };
+        place
+    }
+
+    /// The lock of a shared buffer's page.
+    fn lock_of(&self, buffer: c_int) -> *mut u8 {
+        let Some(server) = server::get() else { unreachable!("the server is set before `main`") };
+        self.descriptors.load(Relaxed).wrapping_add((buffer - 1) as usize * DESCRIPTOR_BYTES + server.facts.buffer_lock)
     }
 
     /// Whether an error may end just the transaction. A process that holds no lightweight lock has changed no shared page. One that

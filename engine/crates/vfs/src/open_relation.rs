@@ -32,7 +32,7 @@ pub const NO_BACKEND: c_int = -1;
 
 /// `RelFileLocator`.
 #[repr(C)]
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Locator {
     pub tablespace: u32,
     pub database: u32,
@@ -123,7 +123,7 @@ impl Buffers {
     }
 
     /// The page of a shared buffer.
-    fn page_of(&self, buffer: c_int) -> *mut u8 {
+    pub fn page_of(&self, buffer: c_int) -> *mut u8 {
         self.pages.load(Relaxed).wrapping_add((buffer - 1) as usize * BLOCK_BYTES as usize)
     }
 }

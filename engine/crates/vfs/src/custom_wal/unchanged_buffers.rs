@@ -6,12 +6,11 @@
 #![allow(unsafe_code, reason = "locks and copies PostgreSQL's shared buffers")]
 
 use super::{BLOCKS_MAX, Postgres};
-use crate::{futex, open_relation::Locator, server};
-use core::{ffi::c_int, mem::MaybeUninit, sync::atomic::Ordering::Relaxed};
+use crate::futex;
+use core::{ffi::c_int, sync::atomic::Ordering::Relaxed};
 use vfs_abi::blocks::BLOCK_BYTES;
 
-/// Bytes of `BufferDescPadded`, and `LW_SHARED`.
-const DESCRIPTOR_BYTES: usize = 64;
+/// `LW_SHARED`.
 const SHARED: c_int = 1;
 /// Attempts to lock a buffer, 1 ms apart. To wait in its queue could be a deadlock, which nothing would detect.
 const LOCK_ATTEMPTS: u32 = 10_000;
@@ -43,12 +42,11 @@ pub enum Lock {
 impl Unchanged {
     /// Registers a copy in place of the buffer, with further flags.
     pub fn register_copy(self, postgres: &Postgres, added_flags: u8) {
-        let (mut file, mut fork, mut block) = (MaybeUninit::<Locator>::uninit(), 0, 0);
+        let (mut file, fork, block) = postgres.place_of(self.buffer);
         // SAFETY: the steps of `XLogRegisterBuffer`.
         unsafe {
-            (postgres.tag_of)(self.buffer, file.as_mut_ptr(), &raw mut fork, &raw mut block);
             let (page, flags) = (self.copy(postgres), self.flags | added_flags);
-            (postgres.register_block)(self.id, file.as_mut_ptr().cast(), fork, block, page, flags);
+            (postgres.register_block)(self.id, (&raw mut file).cast(), fork, block, page, flags);
         }
     }
 
@@ -60,12 +58,9 @@ impl Unchanged {
 
     /// Renews the copy under a lock, which has to last until the record is inserted.
     pub fn lock_and_copy(self, postgres: &Postgres) -> Lock {
-        let Some(server) = server::get() else { unreachable!("the server is set before `main`") };
-        let place = (self.buffer - 1) as usize * DESCRIPTOR_BYTES + server.facts.buffer_lock;
-        // SAFETY: each shared buffer has a descriptor with a lock.
-        let lock = unsafe { postgres.descriptors.load(Relaxed).add(place) };
+        let lock = postgres.lock_of(self.buffer);
         let attempt = || {
-            // SAFETY: as above.
+            // SAFETY: each shared buffer has a descriptor with a lock.
             let is_taken = unsafe { (postgres.try_lock)(lock, SHARED) };
             if !is_taken {
                 futex::sleep_us(LOCK_PAUSE_US);

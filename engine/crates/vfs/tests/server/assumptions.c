@@ -459,4 +459,7 @@ IS(GenericXLogRegisterBuffer, Page(GenericXLogState *, Buffer, int));
 IS(XLogReadBufferForRedoExtended, XLogRedoAction(XLogReaderState *, uint8, ReadBufferMode, bool, Buffer *));
 IS(BufferGetTag, void(Buffer, RelFileLocator *, ForkNumber *, BlockNumber *));
 IS(LWLockConditionalAcquire, bool(LWLock *, LWLockMode));
+EQUAL(BUFFER_LOCK_UNLOCK << 4 | LW_EXCLUSIVE, 0);
+IS(BufferIsPermanent, bool(Buffer));
+IS(LWLockHeldByMeInMode, bool(LWLock *, LWLockMode));
 IS(RmgrNotFound, void(uint8));
