@@ -3581,6 +3581,11 @@ spec:
                     description: Since when the stream is to promise no limit any more; 0 once the shipper has confirmed that.
                     type: integer
                     format: int64
+                  returnedMs:
+                    description: Since when PostgreSQL's start waits for a look at the stream, because most safekeepers had stopped;
+                      otherwise 0.
+                    type: integer
+                    format: int64
                   outline:
                     description: The outline of the manifest that was last to be stored beside the backups, for a standby to compare.
                     properties:

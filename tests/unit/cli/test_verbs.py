@@ -295,6 +295,33 @@ def test_promote_stops_if_the_bound_gets_worse_while_it_asks(scene: Scene, chang
     assert (scene.request().kind is RequestKind.LOOK) is is_worse
 
 
+@pytest.mark.parametrize(
+    ("reach", "may_run"),
+    [
+        ({}, True),
+        ({"maxLossMs": 5000, "isEchoed": None}, True),
+        ({"isEnded": True, "isEchoed": False}, True),
+        ({"maxLossMs": 5000}, False),
+        ({"isEnded": True}, False),
+    ],
+)
+def test_promote_asks_for_consent_to_two_writers_if_the_source_may_go_on(
+    scene: Scene, reach: Object, may_run: bool
+) -> None:
+    """Regression: the question said only that the source would stop."""
+    play_standby(scene, reach={"completeMs": 2000, "isEchoed": True} | reach)
+    questions: list[str] = []
+
+    def confirm(_person: Person, question: str) -> None:
+        questions.append(question)
+
+    scene.monkeypatch.setattr(Person, "confirm", confirm)
+
+    scene.type("promote", "")
+
+    assert ["both sides accept writes" in it for it in questions] == [may_run]
+
+
 @pytest.mark.parametrize("is_echoed", [True, False, None])
 def test_promote_claims_the_bound_only_if_the_source_has_answered_a_probe(scene: Scene, is_echoed: bool | None) -> None:
     """Regression: it claimed the bound for a replica of the source's bucket, whose seal the source never sees."""

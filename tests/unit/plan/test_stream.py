@@ -11,7 +11,6 @@ from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.roles import Ensure
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HandoverPhase
-from lakebase_operator.plan.core.seal import RETURN_MS_MAX
 from lakebase_operator.plan.model import (
     Certificates,
     EnsureMember,
@@ -425,7 +424,7 @@ def test_region_that_returns_neither_writes_nor_makes_a_backup_before_a_slow_loo
     world.members.stream.sealed_by = WEST
     world.ask(RequestKind.BACKUP)
 
-    world.until("later", lambda: world.now - began > RETURN_MS_MAX * 2 // 3, ticks=4)
+    world.until("later", lambda: world.now - began > 20_000, ticks=4)
     world.members.stream.hangs = False
 
     assert_stays_fenced(world)
@@ -433,14 +432,35 @@ def test_region_that_returns_neither_writes_nor_makes_a_backup_before_a_slow_loo
 
 
 @pytest.mark.parametrize("replicas", [0, 1])
+@pytest.mark.parametrize("is_refused", [False, True])
 @pytest.mark.long
-def test_region_that_returns_goes_on_without_a_bucket_that_never_answers(replicas: int) -> None:
-    """The wait has a limit, also for backups."""
+def test_region_that_returns_starts_only_once_the_bucket_answers(replicas: int, is_refused: bool) -> None:
+    """Regression: it started after 30 s of silence, or after the first error, although a standby might have taken over."""
     world = rebooted(replicas)
-    commits, backups = len(world.acknowledged), len(world.jobs.backups)
-    world.ask(RequestKind.BACKUP)
+    commits, stream = len(world.acknowledged), world.members.stream
+    stream.hangs, stream.is_away = not is_refused, is_refused
 
-    world.until("served", lambda: len(world.acknowledged) > commits and len(world.jobs.backups) > backups, ticks=10)
+    world.rounds(60, ticks=40)
+    assert (len(world.acknowledged), bool(world.status.reason("AwaitsStream"))) == (commits, True)
+
+    stream.hangs = stream.is_away = False
+    world.until("served", lambda: len(world.acknowledged) > commits, ticks=10)
+
+
+@pytest.mark.long
+def test_failover_needs_no_bucket_after_the_primary_has_outlived_a_restart_of_all_safekeepers() -> None:
+    """The lakebase has never stopped."""
+    world = streaming()
+    world.members.stream.is_away = True
+    world.until("failing", lambda: world.status.reason("StreamFailing"), ticks=10)
+    for safekeeper in world.safekeepers.values():
+        safekeeper.start(world.now)
+    world.rounds(10)
+    term = world.status.term
+
+    world.agents[world.status.primary].kill(world.now, lose_disk=True)
+
+    world.until("failed over", lambda: world.status.term > term and world.status.failover is None)
 
 
 def test_upgrade_is_refused_while_the_stream_fails() -> None:

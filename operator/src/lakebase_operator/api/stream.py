@@ -84,6 +84,8 @@ class StreamStatus(OperatorModel):
     """The `maxLoss` that all computes obey, so that the stream may promise it."""
     withdrawing_ms: int = Field(default=0, exclude_if=lambda value: not value)
     """Since when the stream is to promise no limit any more; 0 once the shipper has confirmed that."""
+    returned_ms: int = Field(default=0, exclude_if=lambda value: not value)
+    """Since when PostgreSQL's start waits for a look at the stream, because most safekeepers had stopped; otherwise 0."""
     outline: StoredOutline | None = Field(default=None, exclude_if=lambda value: value is None)
 
     @property

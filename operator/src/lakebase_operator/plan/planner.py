@@ -42,6 +42,7 @@ from lakebase_operator.plan.core.postgres_check import POSTGRES_CHECK
 from lakebase_operator.plan.core.progress import note_progress
 from lakebase_operator.plan.core.quorum import Log, observe_log
 from lakebase_operator.plan.core.requests import pending_request, refuse
+from lakebase_operator.plan.core.seal import note_return
 from lakebase_operator.plan.core.set_back_disks import judge_marks, note_marks
 from lakebase_operator.plan.core.storage_costs import note_history
 from lakebase_operator.plan.model import Observed, Plan, RemoveMember, RequestKind
@@ -143,6 +144,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield adopt, Kind.ANY, None
     yield adopt_stored_map, Kind.ANY, None
     yield judge_marks, Kind.WITH_STATUS, None
+    yield note_return, Kind.MAIN, None
     yield keep_addresses, Kind.ANY, None
     # The writer comes next, since clients wait for it.
     yield drive_handover, Kind.MAIN, Work.USE_LOG

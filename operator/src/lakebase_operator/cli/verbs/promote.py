@@ -70,7 +70,7 @@ def promote(
         if dry_run:
             return
         if not yes:
-            person.confirm(f"Promote {lakebase.name}? The source stops accepting writes once it learns of this.")
+            person.confirm(_question(lakebase, state))
             shown, state = state, _look(lakebase, person, timeout)
             if not state.seal and (why := _what_got_worse(_reach(shown), _reach(state))):
                 raise CommandFailed(f"nothing was changed, since {why}: run `{lakebase.command('promote')}` again")
@@ -81,6 +81,17 @@ def promote(
     person.tell(f"promoted: {lakebase.name} accepts writes; {(status.standby or state).seal}")
     for line in (*_promise(_reach(state), to, may_evade=_may_evade_limit(lakebase, state)), *_left_to_do(status)):
         person.tell(line)
+
+
+def _question(lakebase: Target, state: StandbyStatus) -> str:
+    """Only a handover or `maxLoss` is sure to stop the source, and only if both sides use the same bucket."""
+    reach = _reach(state)
+    if reach.is_echoed and (reach.is_ended or (reach.max_loss_ms and not _may_evade_limit(lakebase, state))):
+        return f"Promote {lakebase.name}? The source then accepts no writes."
+    return (
+        "The source may still run. If it does not see the seal, both sides accept writes, and those at the source are lost. "
+        f"Have you stopped it or its clients, and want to promote {lakebase.name}?"
+    )
 
 
 def _check_not_failed(status: ClusterStatus) -> None:

@@ -1,15 +1,15 @@
 """Whether a primary or a backup has to wait, because a standby may have sealed the stream (`operations/standby`)."""
 
 from lakebase_operator.api.stream import ShipperReport
+from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft, Kind
+from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.resources.shipper import shipper_name, stream_store
 
 SILENT_MS_MAX = 10_000
 """A shipper's last report counts for this long."""
 FIRST_LOOK_MS_MAX = 3_000
 """A failover waits at most this long for a shipper that has just started."""
-RETURN_MS_MAX = 30_000
-"""After a majority of the safekeepers has started, a primary waits at most this long: the shipper's pod has to start, too."""
 
 
 def shipper_report(draft: Draft) -> ShipperReport | None:
@@ -62,8 +62,8 @@ def is_stream_in_trouble(draft: Draft) -> bool:
 def awaits_stream(draft: Draft) -> bool:
     """Whether the change of the writer that is under way waits until the shipper has read the stream.
 
-    Without a primary, as after a sleep or a fence, any time may have passed unobserved, so the wait has no limit. A failover
-    must not depend on the backups' store. It waits only if the shipper is new too.
+    After a sleep, a fence or the return of the region, any time may have passed unobserved, so the wait has no limit. Any other
+    failover must not depend on the backups' store. It waits only if the shipper is new too.
     """
     failover = draft.stored.failover
     if failover is None or failover.from_term == 0 or not may_be_sealed(draft) or is_seen_open(draft):
@@ -79,23 +79,41 @@ def awaits_stream(draft: Draft) -> bool:
 
 def why_start_waits(draft: Draft) -> str:
     """Names the bucket if PostgreSQL has waited for it for longer than a shipper needs to start; otherwise empty."""
-    failover, store = draft.stored.failover, stream_store(draft.spec)
-    if failover is None or store is None or not awaits_stream(draft):
-        return ""
-    if draft.since_ms(failover.started_ms) < FIRST_LOOK_MS_MAX:
+    failover, state, store = draft.stored.failover, draft.stored.stream, stream_store(draft.spec)
+    if failover is not None and awaits_stream(draft):
+        since_ms = failover.started_ms
+    else:
+        since_ms = state.returned_ms if state is not None and is_returning(draft) else 0
+    if store is None or not since_ms or draft.since_ms(since_ms) < FIRST_LOOK_MS_MAX:
         return ""
     return f"PostgreSQL starts only once the stream in {store.url} can be used, since a standby may have taken over"
 
 
 def is_returning(draft: Draft) -> bool:
-    """Whether most safekeepers have just started, as when a whole region returns, and the shipper is yet to try the stream."""
-    if not may_be_sealed(draft) or not draft.stored.primary:
+    """Whether most safekeepers have stopped since a primary last served, as when a whole region returns, and the shipper is yet
+    to find the stream open.
+    """
+    stored = draft.stored
+    if not may_be_sealed(draft) or not stored.primary or is_seen_open(draft):
         return False
-    report = shipper_report(draft)
-    if report is not None and (report.is_open or report.is_cut_off):
+    primary = draft.compute(stored.primary)
+    if primary is not None and is_primary(primary, stored.term) and primary.lease_remaining_ms > 0:
         return False
-    members = [draft.observed.members.get(grant.name) for grant in draft.stored.safekeepers]
-    return 2 * sum(it is None or it.running_ms < RETURN_MS_MAX for it in members) > len(members)
+    if stored.stream is not None and stored.stream.returned_ms:
+        return True
+    return 2 * sum(_may_have_stopped(draft, grant.name) for grant in stored.safekeepers) > len(stored.safekeepers)
+
+
+def note_return(draft: Draft, log: Log) -> None:
+    """Stores that the lakebase is returning, before a failover begins: the safekeepers' reports no longer show it then."""
+    state = draft.stored.stream
+    if state is None:
+        return
+    if not is_returning(draft):
+        if state.returned_ms:
+            draft.grant(stream=state.but(returned_ms=0))
+    elif not state.returned_ms and log.majority_answers():
+        draft.grant(stream=state.but(returned_ms=draft.observed.now_ms))
 
 
 def backup_awaits_stream(draft: Draft) -> bool:
@@ -108,3 +126,14 @@ def backup_awaits_stream(draft: Draft) -> bool:
     report = shipper_report(draft)
     is_unread = report is None or report.state == "starting"
     return is_unread and (is_returning(draft) or not is_stream_in_trouble(draft))
+
+
+def _may_have_stopped(draft: Draft, name: str) -> bool:
+    """Whether the safekeeper has not heard the primary since its start, or cannot say so. A fence has the same effect on its
+    report, so during a failover the age of its process counts.
+    """
+    failover, member, report = draft.stored.failover, draft.observed.members.get(name), draft.safekeeper(name)
+    if failover is not None:
+        return member is None or member.running_ms < draft.since_ms(failover.started_ms)
+    logs = report.logs if report is not None else ()
+    return not any(log.identity == draft.stored.identity and log.writer_silent_ms is not None for log in logs)
