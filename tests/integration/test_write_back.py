@@ -216,7 +216,7 @@ def test_wal_stays_while_a_safekeeper_lacks_it(shared: SharedCluster) -> None:
 
 def test_a_new_slot_gets_its_wal_back_and_keeps_it(shared: SharedCluster) -> None:
     """A physical slot begins at the last checkpoint, and its reader at the start of that segment. Safekeepers do not know the
-    slot, and would remove its WAL after the next checkpoint.
+    slot, and would remove its WAL after the next checkpoint. Regression: that came before the WAL was back.
     """
     with shared.turn() as cluster:
         primary = shared.cold_start()
@@ -229,9 +229,8 @@ def test_a_new_slot_gets_its_wal_back_and_keeps_it(shared: SharedCluster) -> Non
             assert is_hole(cluster, primary, start)
 
             connection.execute("select pg_create_physical_replication_slot('late', true, true)")
-            write_burst(connection)
 
-            wait_for("the slot's WAL", lambda: not is_hole(cluster, primary, start))
+            assert not is_hole(cluster, primary, start)
             assert_keeps_wal(cluster, primary)
 
 
@@ -304,6 +303,9 @@ def test_a_reader_fails_if_no_safekeeper_gives_the_wal(shared: SharedCluster) ->
             reading.execute("reset statement_timeout")
             with pytest.raises(psycopg.errors.UndefinedFile) as refused:
                 count_messages(reading, start)
+            with pytest.raises(psycopg.errors.UndefinedFile):
+                reading.execute("select pg_create_physical_replication_slot('too_late', true)")
+            assert value(reading, "select wal_status from pg_replication_slots") == "lost"
 
         assert "still being fetched from the safekeepers" in str(waited.value.diag.message_detail)
         assert "safekeepers, which no longer have it" in str(refused.value.diag.message_detail)
