@@ -80,3 +80,22 @@ def test_files_that_a_start_left_out_are_there_for_every_use() -> None:
             connection.execute("drop database many")
         assert not (replica.pgdata / "base" / str(database)).exists()
         assert "invalid page" not in writer.postgres_log.read_text(errors="replace")
+
+
+@pytest.mark.promise("Free-space maps keep to their share of a compute's disk")
+def test_new_free_space_maps_keep_to_their_limit() -> None:
+    """Regression: only the maps that a start had restored counted. The limit is 64 MiB and half of the cache; these need 75."""
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1, cache_bytes=16 << 20)) as cluster:
+        writer = cluster.start_writer(_QUIET)
+        with writer.connect() as connection:
+            for statement in ("create extension pg_freespacemap", _MAKE_TABLES.replace(str(_TABLES), "3200"), "vacuum"):
+                connection.execute(statement.encode())
+            connection.execute("checkpoint")
+
+            assert 60 << 20 < sum(path.stat().st_blocks * 512 for path in writer.pgdata.rglob("*_fsm")) <= 72 << 20
+
+            # A dropped table makes room for another.
+            connection.execute(f"drop table {', '.join(f't{table}' for table in range(1, 3200, 100))}".encode())
+            for statement in ("create table late as select 1 i", "vacuum late", "checkpoint"):
+                connection.execute(statement.encode())
+            assert (writer.pgdata / f"{value(connection, "select pg_relation_filepath('late')")}_fsm").stat().st_blocks

@@ -73,13 +73,13 @@ impl Default for LagLimits {
 }
 
 impl CacheLimits {
-    /// The blocks of the disk that restored free-space maps may take. They are never evicted, so they leave half of the cache.
+    /// The blocks of the disk that free-space maps may take. They are never evicted, so they leave half of the cache.
     pub fn map_blocks_max(&self) -> u32 {
         let bytes = if self.cache_bytes == 0 { u64::MAX } else { MAP_BYTES_BESIDE_CACHE + self.cache_bytes / 2 };
         u32::try_from(bytes / BLOCK_BYTES).unwrap_or(u32::MAX)
     }
 
-    /// What restored free-space maps of this many blocks leave of `cache_bytes`.
+    /// What free-space maps of this many blocks leave of `cache_bytes`.
     pub fn bytes_beside_maps(&self, map_blocks: u32) -> u64 {
         let taken = (u64::from(map_blocks) * BLOCK_BYTES).saturating_sub(MAP_BYTES_BESIDE_CACHE);
         self.cache_bytes - taken.min(self.cache_bytes / 2)

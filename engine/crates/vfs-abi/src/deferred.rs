@@ -21,6 +21,9 @@ pub const FREE_SPACE_FORK: u32 = 1;
 /// `DEFAULTTABLESPACE_OID` and `GLOBALTABLESPACE_OID` (pg_tablespace.dat).
 const TABLESPACES: [u32; 2] = [1663, 1664];
 
+/// The length of a map with one leaf, for a table of up to 32 MB.
+const SMALL_MAP_BLOCKS: u32 = 3;
+
 /// First word of the table: `LBD` and the version of the layout.
 const MAGIC: u32 = u32::from_le_bytes(*b"LBD\x01");
 
@@ -162,8 +165,8 @@ impl<'a> DeferredFiles<'a> {
             Need::Length => HOLLOW,
             Need::Discard => DONE,
             Need::Contents => {
-                if !(self.take_room(blocks) && maker.fill(key, map)) {
-                    self.header[header::MAPS_LEFT_OUT].fetch_add(1, Relaxed);
+                if !(self.take_room(blocks, blocks) && maker.fill(key, map)) {
+                    self.note_left_out();
                 }
                 DONE
             }
@@ -196,17 +199,27 @@ impl<'a> DeferredFiles<'a> {
         self.header[header::MAPS_LEFT_OUT].load(Relaxed)
     }
 
-    fn find(&self, key: &FileKey) -> Option<&'a [AtomicU32; entry::WORDS]> {
-        self.entries.binary_search_by_key(key, key_of).ok().map(|index| &self.entries[index])
+    pub fn note_left_out(&self) {
+        self.header[header::MAPS_LEFT_OUT].fetch_add(1, Relaxed);
     }
 
-    fn take_room(&self, blocks: u32) -> bool {
-        let (used, max) = (&self.header[header::MAP_BLOCKS], self.header[header::MAP_BLOCKS_MAX].load(Relaxed));
-        let is_taken = used.fetch_add(blocks, Relaxed).saturating_add(blocks) <= max;
-        if !is_taken {
-            used.fetch_sub(blocks, Relaxed);
-        }
-        is_taken
+    /// Counts further blocks of a free-space map whose file has `length` blocks, unless the maps would then exceed their limit.
+    ///
+    /// Small maps leave an eighth of the room. So a table that grows for lack of a map gets one at 32 MB.
+    pub fn take_room(&self, blocks: u32, length: u32) -> bool {
+        let max = self.header[header::MAP_BLOCKS_MAX].load(Relaxed);
+        let max = if length <= SMALL_MAP_BLOCKS { max - max / 8 } else { max };
+        let more = |used: u32| used.checked_add(blocks).filter(|used| *used <= max);
+        self.header[header::MAP_BLOCKS].try_update(Relaxed, Relaxed, more).is_ok()
+    }
+
+    /// Notes that blocks of free-space maps have left the disk.
+    pub fn release_room(&self, blocks: u32) {
+        self.header[header::MAP_BLOCKS].update(Relaxed, Relaxed, |used| used.saturating_sub(blocks));
+    }
+
+    fn find(&self, key: &FileKey) -> Option<&'a [AtomicU32; entry::WORDS]> {
+        self.entries.binary_search_by_key(key, key_of).ok().map(|index| &self.entries[index])
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
     backend::Call,
     futex::{self, KeepErrno, set_errno},
     hooks::fail,
-    names,
+    map_budget, names,
     paths::{database_directory, fork_file, fork_file_in},
     real,
     relation::{Futexes, Relations},
@@ -124,8 +124,12 @@ impl Maker for Disk<'_> {
             let written = unsafe { real::pwrite(fd, page.as_ptr().cast(), page.len(), offset as off_t) };
             if written == page.len() as isize { Ok(()) } else { Err(()) }
         };
-        Self::with_file(key, 0, |fd| pgpage::write_free_space(map, |page, offset| write(fd, page, offset)).is_ok())
-            .is_ok()
+        let fill = |fd| {
+            let written = pgpage::write_free_space(map, |page, offset| write(fd, page, offset));
+            map_budget::note_restored(fd);
+            written.is_ok()
+        };
+        Self::with_file(key, 0, fill).is_ok()
     }
 
     fn wait(&mut self, word: &AtomicU32, expected: u32) -> Result<(), c_int> {

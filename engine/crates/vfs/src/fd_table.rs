@@ -16,6 +16,8 @@ pub enum Entry {
     Local,
     /// A file that counts towards the budget of temporary files.
     Temporary,
+    /// A free-space map that counts towards the budget of those.
+    FreeSpaceMap,
     /// A socket that this process has connected: its peer is a server, not a client.
     Outbound,
     /// The doorbell or the agent's pipe, which PostgreSQL may not close.
@@ -50,6 +52,7 @@ const TAG_WAL_SYNCHRONOUS: u64 = 5;
 const TAG_RELATION: u64 = 6;
 const TAG_TEMPORARY: u64 = 7;
 const TAG_SLRU: u64 = 8;
+const TAG_FREE_SPACE_MAP: u64 = 9;
 
 // 768 KiB of zero pages. A process touches only the pages of descriptors that it uses.
 static STATE: [AtomicU64; CAPACITY] = [const { AtomicU64::new(0) }; CAPACITY];
@@ -75,6 +78,7 @@ pub fn get(fd: i32) -> Entry {
     match state & TAG_BITS {
         TAG_LOCAL => Entry::Local,
         TAG_TEMPORARY => Entry::Temporary,
+        TAG_FREE_SPACE_MAP => Entry::FreeSpaceMap,
         TAG_OUTBOUND => Entry::Outbound,
         TAG_OWN => Entry::Own,
         TAG_WAL => wal(false),
@@ -106,6 +110,7 @@ pub fn set(fd: i32, entry: Entry) {
         Entry::Unknown => 0,
         Entry::Local => TAG_LOCAL,
         Entry::Temporary => TAG_TEMPORARY,
+        Entry::FreeSpaceMap => TAG_FREE_SPACE_MAP,
         Entry::Outbound => TAG_OUTBOUND,
         Entry::Own => TAG_OWN,
         Entry::Relation(file) | Entry::Slru(file) => {
@@ -136,6 +141,7 @@ mod tests {
             wal(true),
             Entry::Local,
             Entry::Temporary,
+            Entry::FreeSpaceMap,
             Entry::Outbound,
             Entry::Own,
             Entry::Unknown,

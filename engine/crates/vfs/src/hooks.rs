@@ -12,7 +12,7 @@ use crate::{
     bulk_writer, deferred, dropped_wal,
     fd_table::{self, Entry},
     futex::{self, set_errno},
-    guard, handover, lease, mirror_session, names,
+    guard, handover, lease, map_budget, mirror_session, names,
     paths::{PathKind, is_of_tablespace, is_temporary},
     pooled, real, receiver_replies,
     relation::{Relations, has_no_room},
@@ -58,6 +58,7 @@ pub unsafe fn opened(fd: c_int, path: *const c_char, flags: c_int) -> c_int {
     let entry = match kind {
         PathKind::Outside => Entry::Unknown,
         PathKind::Inside if is_temporary(path.to_bytes()) => Entry::Temporary,
+        PathKind::Inside if map_budget::is_map(path) => Entry::FreeSpaceMap,
         PathKind::Inside => Entry::Local,
         PathKind::WalSegment { .. } | PathKind::Relation(_) if !fd_table::can_track(fd) => {
             report::line(format_args!("descriptor {fd} is too high for a WAL segment or a relation"));
@@ -331,10 +332,16 @@ fn with_room(call: impl Fn() -> ssize_t) -> ssize_t {
     }
 }
 
-/// Makes a write of `count` bytes to a file that is no relation, unless the budget of temporary files forbids it.
+/// Makes a write of `count` bytes to a file that is no relation, within the budgets of temporary files and free-space maps.
 #[inline]
 fn within_budget(fd: c_int, offset: Option<off_t>, count: u64, call: impl FnOnce() -> ssize_t) -> ssize_t {
-    temporary::growing(fd, (offset, count), -1, |written| *written as u64 == count, call)
+    temporary::growing(
+        fd,
+        (offset, count),
+        -1,
+        |it| *it as u64 == count,
+        || map_budget::writing(fd, offset, count, call),
+    )
 }
 
 /// Publishes a write to a WAL segment at `offset` that returned `written`.
@@ -445,7 +452,7 @@ unsafe extern "C" fn ftruncate(fd: c_int, length: off_t) -> c_int {
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::ftruncate(fd, length) };
     match relation(fd) {
-        None => temporary::truncating(fd, call),
+        None => temporary::truncating(fd, || map_budget::truncating(fd, call)),
         Some((server, relations, file)) => relations.truncate(server, file, length, call),
     }
 }
@@ -461,6 +468,7 @@ unsafe extern "C" fn posix_fallocate(fd: c_int, offset: off_t, length: off_t) ->
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::posix_fallocate(fd, offset, length) };
     match relation(fd) {
+        None if fd_table::get(fd) == Entry::FreeSpaceMap => map_budget::extend(fd, offset.saturating_add(length)),
         None => temporary::growing(fd, (Some(offset), length as u64), libc::ENOSPC, |error| *error == 0, call),
         Some((server, relations, _)) => relations.extend(server, fd, offset.saturating_add(length)),
     }
@@ -564,7 +572,7 @@ fn flushed(fd: c_int) -> Option<c_int> {
     match fd_table::get(fd) {
         Entry::Wal(file) => wal::flush(server, file),
         // Skip the flush: the local disk is a cache, and all that must survive a crash is in the WAL.
-        Entry::Local | Entry::Temporary | Entry::Relation(_) | Entry::Slru(_) => {}
+        Entry::Local | Entry::Temporary | Entry::FreeSpaceMap | Entry::Relation(_) | Entry::Slru(_) => {}
         Entry::Unknown | Entry::Outbound | Entry::Own => return flushed_unknown(server, fd),
     }
     Some(0)
@@ -601,12 +609,7 @@ unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
 /// A hint to write back early, without a guarantee. PGDATA is a cache, so nothing has to be done for it.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn sync_file_range(fd: c_int, offset: off_t, count: off_t, flags: c_uint) -> c_int {
-    if server::get().is_some()
-        && matches!(
-            fd_table::get(fd),
-            Entry::Local | Entry::Temporary | Entry::Relation(_) | Entry::Slru(_) | Entry::Wal(_)
-        )
-    {
+    if server::get().is_some() && !matches!(fd_table::get(fd), Entry::Unknown | Entry::Outbound | Entry::Own) {
         return 0;
     }
     // SAFETY: the caller's arguments.

@@ -43,6 +43,7 @@ mod handover;
 mod hooks;
 pub mod lease;
 #[cfg(not(test))]
+mod map_budget;
 mod mirror_session;
 mod names;
 mod new_relations;

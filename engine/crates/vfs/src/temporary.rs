@@ -8,6 +8,7 @@ use crate::{
     backend::Call,
     fd_table::{self, Entry},
     futex::{KeepErrno, set_errno},
+    map_budget,
     paths::is_temporary,
     server::{self, Server},
 };
@@ -55,9 +56,11 @@ pub fn truncating(fd: c_int, call: impl FnOnce() -> c_int) -> c_int {
     shrinking(server, || length(fd), call)
 }
 
-/// Makes a `call` that truncates or removes the file at `path`.
+/// Makes a `call` that truncates or removes the file at `path`, which may also be a free-space map.
 pub fn emptying(path: &CStr, call: impl FnOnce() -> c_int) -> c_int {
-    let Some(server) = server::get().filter(|_| is_temporary(path.to_bytes())) else { return call() };
+    let Some(server) = server::get().filter(|_| is_temporary(path.to_bytes())) else {
+        return map_budget::emptying(path, call);
+    };
     let length = || {
         let _keep = KeepErrno::new();
         server::file_bytes(path) as u64

@@ -79,7 +79,7 @@ pub(super) fn is_over_limit(cache: &Cache) -> bool {
     marks.is_some_and(|marks| cache.setup.blocks.map().present_blocks() > marks.high)
 }
 
-/// The cache's limit for blocks, beside the free-space maps that were restored so far; 0 without a limit.
+/// The cache's limit for blocks, beside the free-space maps; 0 without a limit.
 fn limit_bytes(cache: &Cache) -> u64 {
     cache.setup.limits.bytes_beside_maps(cache.setup.blocks.deferred().map_or(0, |files| files.table().map_blocks()))
 }
