@@ -15,6 +15,7 @@ from lakebase_testing.environment import scratch
 from lakebase_testing.local import LocalBranch, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import Connection, number, value
 from lakebase_testing.regions import streaming_to
+from lakebase_testing.undoing import stored
 from lakebase_testing.waiting import hold, wait_for
 
 pytestmark = [pytest.mark.soak(tool="Debian's extensions"), pytest.mark.timeout(1200)]
@@ -239,6 +240,12 @@ def test_a_branch_takes_nothing_from_the_provider_of_pglogical(added: dict[str, 
             at = str(value(here, "select pg_current_wal_lsn()::text"))
             here.execute("select pglogical.alter_subscription_disable('s', true)")
             there.execute("insert into t values (2)")
+
+            disabling = str(value(here, "select xmin::text from pglogical.subscription"))
+            refusal = stored(subscriber).command("revert", disabling, check=False).stderr
+            assert "pglogical.subscription: the transaction changed pglogical jobs" in refusal
+            slot = "--command=select sub_slot_name from pglogical.subscription"
+            assert subscriber.command("psql", "--superuser", "--at", at, "-At", slot).stdout.startswith("detached_")
 
             with as_superuser(subscriber.branch("copy", "--at", at)) as copy:
                 hold(3)

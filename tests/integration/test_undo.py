@@ -804,8 +804,7 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase) -
 
     Large objects and jobs of pg_cron are obstacles only if the transaction has changed them.
 
-    Regression: a branch rewrites the jobs at its start, which hid their change. This test is the last, because with pg_cron
-    every branch starts twice.
+    Regression: a branch rewrote the jobs at its start, which hid their change.
     """
     if not has_pg_cron():
         pytest.skip("this PostgreSQL has no pg_cron")
