@@ -42,7 +42,6 @@ mod handover;
 #[cfg(not(test))]
 mod hooks;
 pub mod lease;
-#[cfg(not(test))]
 mod map_budget;
 mod mirror_session;
 mod names;
