@@ -99,9 +99,22 @@ def test_the_primary_stops_before_it_is_fenced() -> None:
     world = closed()
     world.until("the term given up", lambda: world.status.is_asleep, ticks=10)
     assert {type(step) for step in acts(plan(world.cluster, look(world)))} == {RemoveMember}
-    world.now += 16_000
+    world.now += 76_000
     assert {type(step) for step in acts(plan(world.cluster, look(world)))} == {RemoveMember, Fence}
     assert not acts(plan(world.cluster, without_safekeepers(look(world), 2)))
+
+
+@pytest.mark.parametrize(("passed_ms", "wakes"), [(0, False), (76_000, True)])
+def test_a_wake_waits_for_the_stop_of_the_primary(passed_ms: int, wakes: bool) -> None:
+    """Regression: a client that came while the primary saved its unlogged tables found them empty."""
+    world = closed()
+    world.until("the term given up", lambda: world.status.is_asleep, ticks=10)
+    world.now += passed_ms
+
+    decided = plan(world.cluster, replace(look(world), waiting_clients=1))
+
+    assert decided.status.is_waking == wakes
+    assert wakes or {type(step) for step in acts(decided)} == {RemoveMember}
 
 
 def test_a_session_that_slips_in_while_the_endpoints_close_keeps_its_compute() -> None:

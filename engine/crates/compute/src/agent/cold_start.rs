@@ -392,8 +392,8 @@ impl Agent {
         true
     }
 
-    /// After a clean stop: uploads changed configuration files, statistics, free-space maps and the list of hot blocks.
-    pub(super) fn finish_with_pages(&mut self, mut uploader: AdvisoryUploader) -> Result<(), AgentError> {
+    /// After a clean stop: uploads changed configuration files, statistics, and the slots that an upgrade may carry over.
+    pub(super) fn finish_files(&mut self, uploader: &mut AdvisoryUploader) -> Result<(), ThreadEnded> {
         let files = match uploader.files.changed_at_stop() {
             Ok(files) => files,
             Err(error) => {
@@ -402,11 +402,15 @@ impl Agent {
             }
         };
         if !files.is_empty() {
-            self.upload_at_end(&mut uploader, files)?;
+            self.upload_at_end(uploader, files)?;
         }
+        Ok(())
+    }
+
+    /// After a clean stop: uploads free-space maps and the list of hot blocks.
+    pub(super) fn finish_with_pages(&mut self, mut uploader: AdvisoryUploader) {
         self.finish_maps(&mut uploader.maps);
         self.finish_hot_blocks(&mut uploader.hot_blocks);
-        Ok(())
     }
 
     /// Uploads files after PostgreSQL's end, and waits for that. Returns the error, if the page service has not taken all.

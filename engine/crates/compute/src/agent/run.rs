@@ -109,7 +109,7 @@ impl Agent {
         self.status.cache().set_blocks(None);
         if ended.is_clean() {
             match uploader {
-                Some(uploader) => self.finish_with_pages(uploader)?,
+                Some(uploader) => self.finish_with_pages(uploader),
                 None => self.mark_clean(elected.ballot, &disk)?,
             }
         }
@@ -120,7 +120,7 @@ impl Agent {
         Ok(ended.outcome(self.stop_requests > 0))
     }
 
-    /// If PostgreSQL is shut down: waits until all its WAL is committed, and keeps its unlogged relations.
+    /// If PostgreSQL is shut down: waits until all its WAL is committed, and keeps its files and its unlogged relations.
     fn finish_log(
         &mut self,
         uploader: &mut AdvisoryUploader,
@@ -138,6 +138,8 @@ impl Agent {
         let committed = answer.recv().map_err(|_| ThreadEnded)?;
         if ended.is_clean() {
             tracing::info!(?committed, "PostgreSQL was shut down cleanly");
+            // These are small, and an upgrade needs them. Unlogged relations may take all the time that the stop has.
+            self.finish_files(uploader)?;
         }
         committed
             .zip(unlogged_lsn)

@@ -31,12 +31,15 @@ from lakebase_operator.plan.core.seal import is_seen_open, is_stream_in_trouble,
 from lakebase_operator.plan.model import RemoveMember, RequestKind
 from lakebase_operator.plan.operations.sleep.activity import Awake, uses
 from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Role
 
 LOCAL_PROXY_SETTLE_MS = 500
 """The same with a local proxy, which confirms its targets."""
 PHASE_MS_MAX = 15_000
-"""After this long, closing is given up, and a primary that has not stopped is fenced."""
+"""After this long, closing is given up."""
+STOP_MS_MAX = 1000 * ROLES[Role.COMPUTE].stop_seconds
+"""How long the fence and a wake wait for the primary's stop, which saves the unlogged tables."""
 PROXY_SILENT_MS_MAX = 30_000
 """A lakebase whose proxy is silent for this long wakes, since no client could wake it. Replacing the proxy's pod takes less."""
 
@@ -62,7 +65,11 @@ def drive_sleep(draft: Draft, log: Log) -> None:
     elif draft.spec.fenced or stored.primary or (stored.is_asleep and not stored.is_fenced):
         # Waking is over, or the user or the safekeepers have overruled the sleep.
         draft.grant(sleep=None)
-    elif stored.is_asleep and (why := next(_reasons_to_wake(draft, log, sleep), "")):
+    elif (
+        stored.is_asleep
+        and not _is_stopping(draft, log, sleep)
+        and (why := next(_reasons_to_wake(draft, log, sleep), ""))
+    ):
         compute = next_compute(draft)
         _enter(draft, SleepPhase.WAKING)
         draft.grant(computes=(compute,))
@@ -174,13 +181,20 @@ def _is_closed(draft: Draft) -> bool:
     return observed.endpoints == endpoints_for(draft) and all(route and route.is_asleep for route in routes)
 
 
+def _is_stopping(draft: Draft, log: Log, sleep: SleepState) -> bool:
+    """Whether the last primary is yet to end. A compute that started before that would find the unlogged tables empty."""
+    members = (draft.observed.members.get(name) for name in draft.stored.unproven)
+    runs = any(member is not None and member.running and not member.lost for member in members)
+    return runs and draft.since_ms(sleep.since_ms) <= STOP_MS_MAX and not is_term_taken(draft, log)
+
+
 def _remove_computes(draft: Draft, log: Log, sleep: SleepState) -> None:
     """Stops the computes, and then fences: a fence would prevent the shutdown checkpoint that the next compute starts at."""
     stored = draft.stored
     computes = sorted(name for name, member in draft.observed.members.items() if member.role is Role.COMPUTE)
     for name in computes:
         draft.do(RemoveMember(name, volume=True))
-    if not computes or draft.since_ms(sleep.since_ms) > PHASE_MS_MAX:
+    if not computes or draft.since_ms(sleep.since_ms) > STOP_MS_MAX:
         fence_to_nobody(draft, log)
     if not computes and log.is_fenced(stored.term, NOBODY):
         # On the one machine of a local proxy, a member is gone only after its exit. A pod may have been deleted by force.
