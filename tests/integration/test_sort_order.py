@@ -9,6 +9,7 @@ import pytest
 from lakebase_operator.postgres.connection import DeclarationRefused, ask, session
 from lakebase_operator.postgres.declare.text_indexes import rebuild_all
 from lakebase_operator.postgres.inspect.collations import sorted_otherwise
+from lakebase_operator.postgres.settings import OPERATOR_SETTINGS
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup, value
 from lakebase_testing.sort_order import AS_ENGLISH, SWEDISH, WORDS, missed_words
@@ -17,7 +18,7 @@ from lakebase_testing.sort_order import AS_ENGLISH, SWEDISH, WORDS, missed_words
 @pytest.fixture(scope="module")
 def stock() -> Iterator[StockServer]:
     """A stock server."""
-    server = StockServer.create(scratch("sorted"), base_backup())
+    server = StockServer.create(scratch("sorted"), base_backup(), settings={"max_prepared_transactions": "1"})
     server.start()
     yield server
     server.stop()
@@ -112,3 +113,16 @@ def test_rows_that_now_belong_in_another_partition_are_refused(server: StockServ
 
     run(server, "with moved as (delete from late returning *) insert into parted table moved")
     rebuild(server)
+
+
+def test_prepared_transaction_that_blocks_the_rebuild_is_named(server: StockServer) -> None:
+    """No client can connect yet, so nothing else would end it."""
+    run(server, "begin; insert into words values ('new'); prepare transaction 'open'")
+    run(server, AS_ENGLISH)
+    impatient = partial(session, server.dsn(), settings={**OPERATOR_SETTINGS, "lock_timeout": "50ms"})
+
+    try:
+        with pytest.raises(DeclarationRefused, match="ROLLBACK PREPARED: 'open' in the database 'shop'"):
+            rebuild_all(impatient, is_upgraded=False)
+    finally:
+        run(server, "rollback prepared 'open'")

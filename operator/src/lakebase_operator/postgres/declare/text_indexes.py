@@ -11,6 +11,7 @@ from contextlib import contextmanager, nullcontext
 import psycopg
 
 from lakebase_operator.postgres.connection import DATABASES, Connection, DeclarationRefused
+from lakebase_operator.postgres.declare import prepared_transactions
 from lakebase_operator.postgres.declare.as_owner import run_as
 from lakebase_operator.postgres.inspect.collations import OUTDATED, REFRESH_VERSIONS
 from lakebase_operator.postgres.inspect.upgraded_text import CHANGED
@@ -43,8 +44,16 @@ def rebuild_all(connect: Callable[[str], Connection], *, is_upgraded: bool) -> N
                 raise
             # This machine lacks its locale, so no client can connect either. `platform/sort_order.py` checks it later.
             continue
-        with connection:
-            rebuild(connection, is_upgraded=is_upgraded)
+        try:
+            with connection:
+                rebuild(connection, is_upgraded=is_upgraded)
+        except psycopg.errors.LockNotAvailable as error:
+            if not (prepared := prepared_transactions.describe(connect)):
+                raise
+            raise DeclarationRefused(
+                f"the rules for text have changed, and the indexes of the database {database} cannot be rebuilt. {prepared} "
+                "End them as the superuser"
+            ) from error
 
 
 def rebuild(connection: Connection, *, is_upgraded: bool = False) -> None:
