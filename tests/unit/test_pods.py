@@ -251,6 +251,7 @@ def test_a_pod_that_does_not_get_its_volume_says_so_and_is_stranded(since: str, 
     containers = [{"name": "pageserver", "state": state, "restartCount": 0}]
     status = {"phase": "Pending", "conditions": [condition], "containerStatuses": containers}
     meta = {"uid": "u", "creationTimestamp": since, "labels": {naming.LABEL_ROLE: "pageserver"}}
+    meta |= {"name": "demo-ps-0", "namespace": "shop"}
     pod: Object = {"metadata": meta, "status": status}
 
     assert bool(process_of(pod, NOW).trouble) is expected

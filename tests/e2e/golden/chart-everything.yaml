@@ -473,6 +473,8 @@ spec:
           value: ''
         - name: LAKEBASE_CLUSTER_DOMAIN
           value: corp.example
+        - name: LAKEBASE_ROLLOUTS_AT_ONCE
+          value: '1'
         - name: LAKEBASE_UI
           value: 'true'
         - name: LAKEBASE_SECCOMP_PROFILE

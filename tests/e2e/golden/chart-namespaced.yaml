@@ -77,6 +77,8 @@ spec:
           value: '10001'
         - name: LAKEBASE_CLUSTER_DOMAIN
           value: cluster.local
+        - name: LAKEBASE_ROLLOUTS_AT_ONCE
+          value: '1'
         - name: POD_NAME
           valueFrom:
             fieldRef:
