@@ -106,8 +106,11 @@ def test_former_pod_comes_back_and_stays_until_a_restart_is_asked_for(store: Api
 
 
 @pytest.mark.long
-def test_declared_pod_is_tried_once_more_when_a_node_has_joined_late(store: ApiInMemory) -> None:
+def test_declared_pod_is_tried_once_more_when_a_node_has_joined_late(
+    store: ApiInMemory, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Regression: an autoscaler takes four minutes, the pod was taken back after two, and the new node stayed empty."""
+    monkeypatch.setattr("lakebase_operator.platform.kubernetes.nodes._LISTED_PER_SECOND", float("inf"))
 
     async def whole() -> None:
         async with scene(store) as operator:
@@ -115,7 +118,7 @@ def test_declared_pod_is_tried_once_more_when_a_node_has_joined_late(store: ApiI
             member.declare(**SMALL)
             await member.start()
             member.declare(**HUGE)
-            reasons = []
+            reasons: list[str] = []
             for name in ("late", "another"):
                 assert (await member.start(unplaced=FULL)).gives_way
                 assert (await member.start()).former_pod == FULL
@@ -123,7 +126,6 @@ def test_declared_pod_is_tried_once_more_when_a_node_has_joined_late(store: ApiI
                 meta = {"name": name, "labels": NODES, "creationTimestamp": created}
                 ready = {"conditions": [{"type": "Ready", "status": "True"}]}
                 store.objects[f"/api/v1/nodes/{name}"] = {"kind": "Node", "metadata": meta, "status": ready}
-                operator.nodes._next_list_at = 0
                 await operator.nodes.refresh()
                 reasons.append((await operator.observed()).members["demo-ps-0"].former_pod)
             assert reasons == ["", FULL]

@@ -37,7 +37,9 @@ def test_storage_has_the_computes_class_unless_it_has_its_own(store: ApiInMemory
 
 
 @pytest.mark.parametrize("terms", [[], [POOL, dict(POOL)]])
-def test_pod_that_tries_another_class_stays_off_the_primarys_node(store: ApiInMemory, terms: list[object]) -> None:
+def test_pod_that_tries_another_class_stays_off_the_primarys_node(
+    store: ApiInMemory, terms: list[dict[str, object]]
+) -> None:
     """Regression: on a full cluster it could preempt the primary that it was to protect."""
     affinity = {"affinity": {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": terms}}}} if terms else {}
 

@@ -60,6 +60,8 @@ def built() -> Iterator[tuple[str, tuple[str | None, ...]]]:
                 ast.Name("command") | ast.Attribute(attr="command" | "anywhere"), [ast.Constant(str(verb)), *rest]
             ) if all(isinstance(it, ast.Constant | ast.Name | ast.Attribute) for it in rest):
                 yield verb, tuple(str(it.value) if isinstance(it, ast.Constant) else None for it in rest)
+            case _:
+                pass
     yield from ((verb, ()) for _, text in texts() for verb in re.findall(r"`\{([a-z][a-zA-Z -]*)\}`", text))
     yield from ((it.verb, tuple(it.operand.split())) for it in EXPLANATIONS.values() if it.verb)
 

@@ -81,10 +81,10 @@ def test_sample_row_is_one_short_line_that_no_terminal_acts_on(sample: SampleRow
     ("changes", "keepable"),
     [
         ([({1}, {2}), ({1}, {3})], {2, 3}),
-        ([({1}, {1})], set()),
+        ([({1}, {1})], set[int]()),
         ([({1}, {1, 3}), ({1}, {2})], {2}),
         ([({1, 9}, {2, 9}), ({1, 9}, {3, 9})], {2, 3, 9}),
-        ([({1, 2}, {1}), ({1, 2}, {2})], set()),
+        ([({1, 2}, {1}), ({1, 2}, {2})], set[int]()),
     ],
 )
 def test_only_columns_that_leave_something_to_revert_are_offered(
