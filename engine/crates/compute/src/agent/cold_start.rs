@@ -28,8 +28,8 @@ use wal::{Fork, PAGE_BYTES};
 use wire::page::ReaderRole;
 
 use super::{
-    Agent, AgentError, AttemptError, Event, Outcome, Prepared, Source, free_space::MapUploader,
-    hot_blocks::HotBlockUploader, random, written_to,
+    Agent, AttemptError, Event, Outcome, Prepared, Source, free_space::MapUploader, hot_blocks::HotBlockUploader,
+    random, written_to,
 };
 use crate::{page_service_config::PageServiceConfig, shard_map::ShardConfig};
 
