@@ -73,7 +73,8 @@ impl ScratchSpaces {
     }
 
     /// Searches for the spaces of computes that have ended, and removes them; returns their number. Call it at longer intervals
-    /// than a compute's signs of life. It compares no clocks. The space `kept` stays, and its count begins anew.
+    /// than a compute's signs of life. No clocks are compared. `kept` is the space with the unlogged relations of a clean stop,
+    /// which is never removed, and whose searches without a sign of life are counted anew.
     ///
     /// # Errors
     /// See [`StorageError`]. An error resets the counts in `watch`: the same outage may have kept computes from writing their

@@ -136,7 +136,7 @@ class Changes:
         return not (self.tables or self.obstacles or self.catalogs)
 
     def rows(self, session: Session, table: Table, columns: str) -> str:
-        """Returns the query for the rows `t` of a table that only the branch of this session has.
+        """Returns the query for the rows `t` of a table that exist only in the branch to which `session` is connected.
 
         A last column has the place of each row's newest version, if that is known.
         """
