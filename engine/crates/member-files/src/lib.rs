@@ -8,6 +8,7 @@
 mod config_file;
 mod data_dir;
 mod durations;
+mod erasure;
 mod keys;
 mod memory_limit;
 mod ports;
@@ -18,6 +19,7 @@ mod zone;
 pub use config_file::{ConfigError, from_toml, load};
 pub use data_dir::{DataDirError, create_directory, lock, sync_directory, write_durably};
 pub use durations::parse_duration;
+pub use erasure::erasure_deadline;
 pub use keys::{Change, DurationText, Key, SizeText, keys};
 pub use memory_limit::memory_limit;
 pub use ports::check_ports;
