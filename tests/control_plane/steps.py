@@ -20,6 +20,7 @@ from lakebase_operator.plan.branch_model import (
     SetDefaultLog,
     ShareLayers,
 )
+from lakebase_operator.plan.certificate_model import RenewAuthority
 from lakebase_operator.plan.client_model import (
     CloseBranchPorts,
     PausePooler,
@@ -41,7 +42,6 @@ from lakebase_operator.plan.model import (
     PushShardMap,
     RemoveJob,
     RemoveMember,
-    RenewAuthority,
     SetMembership,
     StopMember,
 )

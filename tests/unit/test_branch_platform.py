@@ -11,7 +11,8 @@ import pytest
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus, Identity, ShardGrant
-from lakebase_operator.plan.model import EnsureMember, Observed, Outcome, RemoveMember, RenewAuthority, Result, Step
+from lakebase_operator.plan.certificate_model import RenewAuthority
+from lakebase_operator.plan.model import EnsureMember, Observed, Outcome, RemoveMember, Result, Step
 from lakebase_operator.platform.kubernetes.custom_resources import AcceptedBranch, AcceptedManifest, read_manifest
 from lakebase_operator.platform.kubernetes.kubernetes_platform import KubernetesPlatform
 from lakebase_operator.platform.kubernetes.nodes import Nodes

@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from control_plane.scenes import acts, cluster, conditions, ended, look, ready
-from lakebase_operator.plan.model import Certificates, Observed, ObservedSigner, RenewAuthority
+from lakebase_operator.plan.certificate_model import Certificates, ObservedSigner, RenewAuthority
+from lakebase_operator.plan.model import Observed
 from lakebase_operator.plan.planner import plan
 
 DAY_MS = 86_400_000

@@ -8,7 +8,8 @@ from control_plane.clusters import demo
 from control_plane.scenes import look, serving
 from lakebase_operator.api.lakehouse import STARTING, MirrorReport
 from lakebase_operator.api.manifest import ManifestError
-from lakebase_operator.plan.model import Certificates, EnsureMember, Observed, ObservedMember, RenewAuthority
+from lakebase_operator.plan.certificate_model import Certificates, RenewAuthority
+from lakebase_operator.plan.model import EnsureMember, Observed, ObservedMember
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import LastReport
 from lakebase_operator.resources.member_manifest import Manifest

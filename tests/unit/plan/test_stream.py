@@ -11,12 +11,11 @@ from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.roles import Ensure
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import HandoverPhase
+from lakebase_operator.plan.certificate_model import Certificates, ObservedSigner
 from lakebase_operator.plan.model import (
-    Certificates,
     EnsureMember,
     JobState,
     ObservedJob,
-    ObservedSigner,
     Plan,
     RemoveMember,
     RequestKind,

@@ -11,7 +11,7 @@ from lakebase_operator.api.allowed_changes import check_settings
 from lakebase_operator.api.branch import hosted
 from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.api.overridden_settings import BY_TLS, without_overridden
-from lakebase_operator.plan.model import Certificates
+from lakebase_operator.plan.certificate_model import Certificates
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.roles_model import SetClientCertificate
 from lakebase_operator.resources.client_tls import certificate_name, common_name, with_certificates

@@ -35,6 +35,7 @@ from lakebase_operator.plan.branch_model import (
     FoundMoment,
     Host,
 )
+from lakebase_operator.plan.certificate_model import Certificates, RenewAuthority
 from lakebase_operator.plan.client_model import ActivityReport, ProxyReport, ProxyStep
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
@@ -282,32 +283,6 @@ class Endpoints:
 
 
 @dataclass(frozen=True)
-class ObservedSigner:
-    """The certificate authority that `spec.certificateAuthority` names to sign the lakebase's own authority."""
-
-    problem: str = ""
-    """Why this authority cannot sign, for people; empty if it can."""
-    begins_ms: int = 0
-    ends_ms: int = 0
-    """The validity is from `begins_ms` to `ends_ms`, in Unix milliseconds."""
-    root_key_id: str = ""
-    """Identifies the root of its chain, which is what clients trust."""
-
-
-@dataclass(frozen=True)
-class Certificates:
-    """When certificates are due for renewal, as noted when they were issued, in Unix milliseconds; 0 means at once."""
-
-    members: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}))
-    """By member name, for the members that have a certificate."""
-    authority: int | None = None
-    """When the next step of replacing the authority is due; None if the authority is not going to be replaced."""
-    signer: ObservedSigner | None = None
-    clients: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}))
-    """The certificates of roles, by `SetClientCertificate.name`."""
-
-
-@dataclass(frozen=True)
 class ObservedFleet:
     """What the operator asks of all its lakebases, and this one's place among them. Empty on one machine."""
 
@@ -467,7 +442,7 @@ class Observed:
     """None until the present primary has been checked."""
     migrations: ObservedMigrations = field(default_factory=ObservedMigrations)
     endpoints: Endpoints = Endpoints()
-    certificates: Certificates = Certificates()
+    certificates: Certificates = field(default_factory=Certificates)
     fleet: ObservedFleet = ObservedFleet()
     read_write_probe: LastReport[bool] = field(default_factory=LastReport[bool])
     """Whether a connection through the read-write endpoint reaches PostgreSQL (no SQL is sent)."""
@@ -675,18 +650,6 @@ class PointEndpoints:
     """Points the endpoints at these computes. Connections to other computes are reset."""
 
     endpoints: Endpoints
-
-
-@dataclass(frozen=True)
-class RenewAuthority:
-    """Takes the next step in replacing the certificate authority: lets a new one issue certificates, or drops the previous one.
-
-    Carried out only if each of `members` presents a certificate of the newest authority.
-    """
-
-    due_ms: int
-    """The observed due time. If that has changed meanwhile, this step has been taken already."""
-    members: tuple[tuple[str, Role], ...]
 
 
 Step = (

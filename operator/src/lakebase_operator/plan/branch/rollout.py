@@ -38,7 +38,7 @@ from lakebase_operator.plan.branch.terms import SWITCHOVER_LAG_MAX_BYTES, record
 from lakebase_operator.plan.cluster.addresses import has_wrong_addresses
 from lakebase_operator.plan.cluster.extensions import supplied, wanted_preloads
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
-from lakebase_operator.plan.cluster.membership import is_disk_lost
+from lakebase_operator.plan.cluster.membership import is_left_out
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
@@ -140,7 +140,7 @@ def _is_other_writer(draft: Draft, manifest: Manifest) -> bool:
 def _safekeepers(draft: Draft) -> list[Manifest]:
     if draft.borrows or draft.stored.is_without_safekeepers:
         return []
-    grants = [grant for grant in draft.stored.safekeepers if not is_disk_lost(draft, grant)]
+    grants = [grant for grant in draft.stored.safekeepers if not is_left_out(draft, grant)]
     kms_key = draft.spec.object_storage.kms_key
     manifests = [safekeeper(draft.name, draft.identity, grant, draft.site, kms_key) for grant in grants]
     return [outdated for manifest in manifests for outdated in keep_member(draft, manifest)]

@@ -1,9 +1,9 @@
 """Decides when the certificate authority is replaced, and which certificates are overdue. The platform issues them."""
 
 from lakebase_operator import naming
+from lakebase_operator.plan.certificate_model import ObservedSigner, RenewAuthority
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.plan.model import ObservedSigner, RenewAuthority
 from lakebase_operator.resources.roles import ROLES
 
 _DAY_MS = 86_400_000

@@ -379,8 +379,8 @@ def as_member(draft: Draft, grant: SafekeeperGrant) -> ConfigurationMember:
     return ConfigurationMember(member=grant.member, disk=grant.disk, address=address)
 
 
-def is_disk_lost(draft: Draft, grant: SafekeeperGrant) -> bool:
-    """Whether the safekeeper is not started, since its disk is lost: for good, or to the election that is under way."""
+def is_left_out(draft: Draft, grant: SafekeeperGrant) -> bool:
+    """Whether the safekeeper is not started: its disk is gone, or it is kept out of the election that is under way."""
     return _is_disk_gone(draft, grant) or is_kept_out(draft, grant)
 
 

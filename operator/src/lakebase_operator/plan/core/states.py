@@ -9,15 +9,8 @@ from dataclasses import replace
 
 from lakebase_operator.api.status import Grants
 from lakebase_operator.naming import page_server
-from lakebase_operator.plan.model import (
-    Applied,
-    Certificates,
-    Endpoints,
-    EnsureMember,
-    Observed,
-    RemoveMember,
-    StoreAnswer,
-)
+from lakebase_operator.plan.certificate_model import Certificates
+from lakebase_operator.plan.model import Applied, Endpoints, EnsureMember, Observed, RemoveMember, StoreAnswer
 from lakebase_operator.resources.site import Role
 
 _OF_ONE_STATE = (Role.COMPUTE, Role.PAGE_SERVER)

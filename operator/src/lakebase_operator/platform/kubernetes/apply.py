@@ -11,6 +11,7 @@ from http import HTTPStatus
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import DatabaseReply, StartKind
+from lakebase_operator.plan.certificate_model import RenewAuthority
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import (
     Answer,
@@ -21,7 +22,6 @@ from lakebase_operator.plan.model import (
     PointEndpoints,
     RemoveJob,
     RemoveMember,
-    RenewAuthority,
     ResizeMember,
     Step,
     StopMember,

@@ -20,7 +20,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.object_storage import SecretReference
-from lakebase_operator.plan.model import Certificates
+from lakebase_operator.plan.certificate_model import Certificates
 from lakebase_operator.plan.roles_model import SetClientCertificate
 from lakebase_operator.platform.admin_access import Credentials
 from lakebase_operator.platform.certificate_validity import lifetime

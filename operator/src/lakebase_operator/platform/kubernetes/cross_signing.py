@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from lakebase_operator.api.object_storage import SecretReference
-from lakebase_operator.plan.model import ObservedSigner
+from lakebase_operator.plan.certificate_model import ObservedSigner
 from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.signatures import Issuer, certificates_in, root_key_id

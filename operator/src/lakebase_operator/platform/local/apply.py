@@ -15,6 +15,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.proxy import Target
 from lakebase_operator.file_presence import is_present
 from lakebase_operator.plan.branch_model import DatabaseReply
+from lakebase_operator.plan.certificate_model import RenewAuthority
 from lakebase_operator.plan.job_model import RunJob
 from lakebase_operator.plan.model import (
     Answer,
@@ -26,7 +27,6 @@ from lakebase_operator.plan.model import (
     PointEndpoints,
     RemoveJob,
     RemoveMember,
-    RenewAuthority,
     ResizeMember,
     Step,
     StopMember,

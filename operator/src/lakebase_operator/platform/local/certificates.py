@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from lakebase_operator.file_presence import is_present
-from lakebase_operator.plan.model import Certificates
+from lakebase_operator.plan.certificate_model import Certificates
 from lakebase_operator.platform.certificate_validity import hosts_in, lifetime
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.files import below, read_bytes, write_durably
