@@ -19,6 +19,7 @@ from lakebase_testing.waiting import hold, wait_for
 
 SLEEP_SECONDS = 5
 CLIENTS = 100
+WAL_SEGMENT = "select (pg_current_wal_insert_lsn() - '0/0')::int8 >> 24"
 DATABASE = str(TOP / "examples" / "database.yaml")
 
 
@@ -171,6 +172,7 @@ def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase:
         connection.execute("create table dropped as select 1")
         connection.execute("drop table dropped")
         connection.execute("create sequence ids; select nextval('ids')")
+        last_segment = number(connection, WAL_SEGMENT)
     branch = lakebase.branch("deep")
     with psycopg.connect(branch.dsn(), autocommit=True) as connection:
         connection.execute("create table own as select 'of the branch' as note")
@@ -196,3 +198,4 @@ def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase:
     assert has_the_row(lakebase.dsn(pooler=True))
     with lakebase.connect() as connection:
         assert clients.ids() <= stored_ids(connection)
+        assert number(connection, WAL_SEGMENT) > last_segment, "the history could never pass an open segment"

@@ -275,9 +275,10 @@ class ComputeAgent(AdminClient):
         """`GET /v1/status`. Raises: CallFailed."""
         return _compute_report(await self._call("GET", "/v1/status", replies.ComputeStatus))
 
-    async def activity(self) -> ActivityReport:
-        """`GET /v1/activity`. Raises: CallFailed."""
-        return _activity_report(await self._call("GET", "/v1/activity", replies.Activity, seconds=_SLOW_CALL_SECONDS))
+    async def activity(self, *, before_sleep: bool = False) -> ActivityReport:
+        """`GET /v1/activity`. before_sleep: a primary first closes its WAL. Raises: CallFailed."""
+        path = "/v1/activity?before_sleep" if before_sleep else "/v1/activity"
+        return _activity_report(await self._call("GET", path, replies.Activity, seconds=_SLOW_CALL_SECONDS))
 
     async def usage(self, window_ms: int, reserved_bytes: int | None) -> Usage:
         """`POST /v1/usage`. reserved_bytes: None for a compute without a container. Raises: CallFailed."""

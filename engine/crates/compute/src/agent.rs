@@ -23,6 +23,7 @@ mod shards;
 mod slots;
 mod standby_feedback;
 mod unlogged;
+mod wal_closing;
 mod wal_source;
 
 use std::{

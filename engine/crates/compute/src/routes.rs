@@ -5,7 +5,7 @@ use std::{sync::Arc, thread};
 use admin::{ApiError, Unread};
 use axum::{
     Extension, Json, Router,
-    extract::State,
+    extract::{RawQuery, State},
     http::StatusCode,
     response::{IntoResponse, Response},
     routing::{get, post, put},
@@ -96,9 +96,14 @@ pub enum Request {
     },
     /// Replace the shard map.
     ReplaceShards { map: ShardMap, reply: oneshot::Sender<Result<(), ShardMapRefused>> },
+    /// Close the writer's WAL, unless it is closed.
+    CloseWal { reply: ClosingReply },
     /// Stop PostgreSQL, and end the agent.
     Stop,
 }
+
+/// Answered when the WAL is closed, and that is committed. Dropped if no writer runs.
+pub type ClosingReply = oneshot::Sender<Result<(), String>>;
 
 #[derive(Clone)]
 struct Shared {
@@ -132,11 +137,19 @@ async fn show_status(
 async fn show_activity(
     State(shared): State<Shared>,
     Extension(caller): Extension<Caller>,
+    RawQuery(query): RawQuery,
 ) -> Result<Json<Activity>, ApiError> {
     caller.authorize(Call::ComputeStatus, shared.log)?;
     let is_running = shared.status.fields().state == status::State::Running;
     let area = shared.status.area().filter(|_| is_running);
     let area = area.ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "not_running", "PostgreSQL does not run"))?;
+    if query.as_deref() == Some("before_sleep") && shared.status.fields().role == status::Role::Primary {
+        caller.authorize(Call::StopCompute, shared.log)?;
+        let (reply, answer) = oneshot::channel();
+        (shared.ask)(Request::CloseWal { reply });
+        let closed = answer.await.unwrap_or_else(|_| Err("PostgreSQL has ended".to_owned()));
+        closed.map_err(|error| ApiError::unavailable(format!("close the WAL: {error}")))?;
+    }
     let (reply, answer) = oneshot::channel();
     // On a thread: a slow PostgreSQL must not delay the status, by which the operator detects failures.
     let read = move || {

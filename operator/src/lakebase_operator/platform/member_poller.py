@@ -18,7 +18,7 @@ from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.model import ClusterDescription, Observed, Request, ShardLoad, StoreAnswer, Stored
 from lakebase_operator.plan.operations.reshard.load import track
-from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max
+from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max, is_before_sleep
 from lakebase_operator.plan.reports import ComputeReport, LastReport, StorageTrouble
 from lakebase_operator.platform.activity_poll import ActivityPoll
 from lakebase_operator.platform.branch_list_poll import BranchListPoll
@@ -173,7 +173,8 @@ class MemberPoller:
         # In a branch, the name of the lakebase's proxy if that holds its clients.
         self._shared_proxy = ""
         self.branch_knocks = BranchKnocks(lambda name: clients.proxy(name).waiting_branches(KNOCK_WAIT_MS))
-        self._activities = ActivityPoll(lambda name: clients.compute(name).activity())
+        self._is_before_sleep = False
+        self._activities = ActivityPoll(lambda name: clients.compute(name).activity(before_sleep=self._is_before_sleep))
         self.on_knock: Callable[[], None] = lambda: None
         """Called when a client begins to wait at a proxy or a pooler of a sleeping lakebase, object storage is back, or
         the computes need another size.
@@ -374,7 +375,7 @@ class MemberPoller:
         if status.failover is not None:
             # A change of the writer waits only briefly for a proxy, and not at all for a silent one.
             proxies = {request: True for request, is_silent in proxies.items() if not is_silent}
-        age_ms_max = activity_age_ms_max(cluster.spec, status)
+        age_ms_max, self._is_before_sleep = activity_age_ms_max(cluster.spec, status), is_before_sleep(status)
         computes = [grant.name for grant in status.computes if grant.name in roles and grant.name not in status.spares]
         self._requests |= proxies | self._activities.begin(computes, age_ms_max, self._began_at)
 

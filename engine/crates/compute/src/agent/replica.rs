@@ -35,6 +35,7 @@ use super::{
     disk_watch::DiskWatch,
     progress::{Positions, Progress},
     random,
+    wal_closing::WalClosing,
 };
 use crate::{
     metrics::ReplayView,
@@ -346,6 +347,7 @@ impl Agent {
         let mut lag = ReplayLag::default();
         let mut certificates = CopiedCertificates::new();
         let mut progress = Progress::new();
+        let mut closing = WalClosing::new();
         loop {
             self.follow_settings(postgres);
             self.follow_certificates(&mut certificates);
@@ -368,6 +370,7 @@ impl Agent {
             if ready {
                 let timeline = PgTimeline(written.timeline);
                 self.newest_visible = self.newest_visible.max((timeline, Lsn(positions.replayed)));
+                self.remove_replayed_wal_when_due(&mut closing);
             }
             let replay_lag = lag.update(Instant::now(), positions.received, positions.replayed);
             self.status.fields().replay_lag = replay_lag;

@@ -3,7 +3,7 @@
 use std::{
     fs,
     path::Path,
-    sync::{Arc, Mutex, PoisonError, mpsc::sync_channel},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed, mpsc::sync_channel},
     time::{Duration, Instant},
 };
 
@@ -20,6 +20,7 @@ use super::{
     disk_watch::DiskWatch,
     run_end::{RunEnd, StopEscalation},
     standby_feedback::FeedbackSender,
+    wal_closing::WalClosing,
 };
 use crate::{routes::Request, status::State};
 
@@ -175,6 +176,7 @@ impl Agent {
         let mut feedback = FeedbackSender::new();
         let mut _recount = None;
         let mut slots_due = Instant::now();
+        let (mut closing, segment_bytes) = (WalClosing::new(), area.segment_bytes.load(Relaxed));
         loop {
             self.follow_settings(postgres);
             if ready_since.is_some_and(|since: Instant| since.elapsed() >= GOOD_RUN) {
@@ -219,6 +221,7 @@ impl Agent {
                 self.upload_changed_maps(&mut uploader.maps);
                 if !stopping {
                     self.send_standby_feedback(&mut feedback);
+                    self.close_wal_when_due(&mut closing, segment_bytes);
                 }
             }
             let Some(event) = self.next_event(Some(wait)) else {
@@ -286,6 +289,7 @@ impl Agent {
                     }
                     Err(refused) => drop(reply.send(Err(refused))),
                 },
+                Event::Request(Request::CloseWal { reply }) => self.close_wal(&closing, segment_bytes, Some(reply)),
                 event => self.handle_other_event(event),
             }
         }

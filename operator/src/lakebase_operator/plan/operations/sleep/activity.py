@@ -35,13 +35,18 @@ def activity_age_ms_max(spec: ClusterSpec, status: ClusterStatus) -> int | None:
         return None
     if status.restore is not None and status.restore.successor is not None:
         return _RESTORING_MS
-    if period is not None and status.sleep is not None and status.sleep.phase is SleepPhase.CLOSED:
+    if period is not None and is_before_sleep(status):
         return 0
     if status.draining:
         return _DRAINING_MS
     if period is None:
         return None
     return min(period // _POLLS_PER_PERIOD, _POLL_MS_MAX)
+
+
+def is_before_sleep(status: ClusterStatus) -> bool:
+    """Whether the next reports decide on sleep. The primary then first closes its WAL, so that the history can pass it."""
+    return status.sleep is not None and status.sleep.phase is SleepPhase.CLOSED
 
 
 def uses(
