@@ -123,18 +123,41 @@ fn wait_for(server: &Server, wal: &Range<u64>) -> Result<(), c_int> {
     Ok(())
 }
 
-/// Gives the file at `path` the name of a future segment, by `rename`. `None` if the agent may still change the file: PostgreSQL
+/// Gives the file at `path` the name of a future segment, as `rename` does. `None` if the agent may still change the file: PostgreSQL
 /// removes a segment that it cannot recycle (`RemoveXlogFile`, xlog.c).
-pub fn install(server: &Server, path: &CStr, rename: impl FnOnce() -> c_int) -> Option<c_int> {
+pub fn install(server: &Server, path: &CStr, future: &CStr) -> Option<c_int> {
     let used = server.classify(path);
-    let install = || {
+    let install = |path: &CStr| {
         reserve(path);
-        rename()
+        // SAFETY: C strings.
+        unsafe { real::rename(path.as_ptr(), future.as_ptr()) }
     };
     match segment_of(server, used) {
-        None => Some(install()),
+        None => Some(install(path)),
         Some(_) if slots::is_being_fetched(server, used) => None,
-        Some(segment) => server.area.dropped_wal.recycle(segment.end, install),
+        Some(segment) => server.area.dropped_wal.recycle(segment.end, || if blank(path) { install(BLANK) } else { -1 }),
+    }
+}
+
+/// The name of a segment while it is emptied. One process at a time recycles, under `ControlFileLock`.
+const BLANK: &CStr = c"pg_wal/xlogtemp.blank";
+
+/// Moves a segment to [`BLANK`] and discards its WAL, which would otherwise stay until new WAL overwrites it. Under its old name a
+/// reader could take the zeros for WAL, and under its new name a backend could be writing already.
+fn blank(path: &CStr) -> bool {
+    let bytes = server::file_bytes(path);
+    // SAFETY: C strings; nothing else uses the descriptor.
+    unsafe {
+        let fd = real::openat(libc::AT_FDCWD, path.as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC, 0);
+        if fd < 0 {
+            return false;
+        }
+        let is_blank = real::rename(path.as_ptr(), BLANK.as_ptr()) == 0
+            && real::ftruncate(fd, 0) == 0
+            && real::ftruncate(fd, bytes) == 0;
+        let _keep = KeepErrno::new();
+        real::close(fd);
+        is_blank
     }
 }
 

@@ -542,7 +542,7 @@ unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
         return alter_system::replace(server, slots, call).map_or_else(fail, |()| 0);
     }
     match server.classify(new) {
-        PathKind::WalSegment { .. } => dropped_wal::install(server, old, call).unwrap_or_else(|| fail(libc::EBUSY)),
+        PathKind::WalSegment { .. } => dropped_wal::install(server, old, new).unwrap_or_else(|| fail(libc::EBUSY)),
         _ => call(),
     }
 }
