@@ -29,8 +29,9 @@ pub const ARCHIVE: &str = "archive";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest and longest pause after a failure: each attempt may send or fetch a whole segment.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// Shortest and longest pause between looks for unneeded WAL in the archive, while there is none: a look is some ten requests.
-const LOOK_PAUSES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(86_400));
+/// Pauses between looks for unneeded WAL in the archive, while there is none, as parts of the erasure deadline: from a minute to
+/// three hours. A look is some ten requests.
+const LOOK_PAUSE_PARTS: (u32, u32) = (1440, 8);
 /// Logs of a core that are archived at the same time. Each holds a segment in memory, also compressed.
 const LOGS_AT_ONCE: usize = 2;
 /// After so many segments of one log, the other logs have their turn.
@@ -185,7 +186,8 @@ impl Archive {
                 }
             }
         }
-        progress.look.lengthen(driver::now(), LOOK_PAUSES.0, LOOK_PAUSES.1);
+        let deadline = member_files::erasure_deadline();
+        progress.look.lengthen(driver::now(), deadline / LOOK_PAUSE_PARTS.0, deadline / LOOK_PAUSE_PARTS.1);
     }
 
     /// Archives the next segment of a log; returns whether there was one.

@@ -184,6 +184,16 @@ impl Core {
         }
     }
 
+    /// Overwrites old WAL behind the ends of the logs, every ten minutes. Runs for ever.
+    pub async fn zero_leftovers(self: Rc<Self>) {
+        loop {
+            driver::sleep(member_files::erasure_deadline() / 144).await;
+            for log in self.logs() {
+                log.zero_leftovers().await;
+            }
+        }
+    }
+
     /// Frees WAL that is no longer recent, so that idle logs hold no memory. Runs for ever.
     pub async fn age_recent_wal(self: Rc<Self>) {
         loop {

@@ -3,6 +3,8 @@
 //! Knows nothing about sockets: connections hand messages in, and own an [`Outbox`] for the replies. Read `logstore::Log` first.
 //! Each `handle_*` here calls the method of the same name there, and then carries out its commands.
 
+mod leftovers;
+
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -75,6 +77,10 @@ pub struct LogRunner {
     asking: Cell<bool>,
     /// Number of disk operations under way.
     operations: Cell<usize>,
+    /// Other operations wait, since leftovers behind the end of the log are being overwritten.
+    is_zeroing: Cell<bool>,
+    /// From the end of the log up to here, the files have no leftovers.
+    zeroed_to: Cell<Lsn>,
     /// No command is carried out any more.
     closed: Cell<bool>,
 }
@@ -116,6 +122,8 @@ impl LogRunner {
             catch_up: Cell::new(0),
             asking: Cell::new(false),
             operations: Cell::new(0),
+            is_zeroing: Cell::new(false),
+            zeroed_to: Cell::default(),
             closed: Cell::new(false),
             process,
         });
@@ -538,6 +546,7 @@ impl LogRunner {
                 if this.is_branch_without_room() {
                     return OpResult::NoSpace(None);
                 }
+                this.zeroed_to.update(|zeroed_to| zeroed_to.min(start));
                 let destination = this.files.segment_path(start);
                 match this.process.spares.take(&destination, start, zeroed).await {
                     Ok(()) => OpResult::Done,
@@ -592,6 +601,7 @@ impl LogRunner {
         let Some(this) = self.this.upgrade() else { return };
         self.operations.set(self.operations.get() + 1);
         driver::spawn(async move {
+            this.changed.until(|| (!this.is_zeroing.get()).then_some(())).await;
             let result = operation(&this).await;
             this.operations.set(this.operations.get() - 1);
             this.event(|log| log.handle_done(op, result, driver::now()));

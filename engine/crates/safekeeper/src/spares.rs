@@ -2,7 +2,7 @@
 //!
 //! The keeper task ([`Spares::keep`]) fills files with zeros in the background and checks the free space. Cores take a file by
 //! renaming it. Writes into such a segment change no file metadata, so that a flush costs one disk write. Segments that no log
-//! needs any more become spare files, too, so a steady load writes no zeros. Knows nothing about what the logs write.
+//! needs any more become spare files, too, so a steady load writes no zeros; those that no log takes soon lose their WAL. Knows nothing about what the logs write.
 
 use std::{
     collections::VecDeque,
@@ -40,6 +40,9 @@ const SURPLUS_MAX: usize = 64;
 
 /// The surplus is removed when no log has taken a segment for this long.
 const SURPLUS_IDLE: Duration = Duration::from_secs(600);
+
+/// A used file keeps its WAL for this part of the erasure deadline, ten minutes.
+const USED_PARTS: u32 = 144;
 
 /// A branch's log grows only while the room that is left is this many times its size. One branch thus takes a third of the room at
 /// most, and two take half, which is all that the lakebase's own log leaves them between two checkpoints. Small logs, such as that
@@ -81,6 +84,13 @@ struct State {
     taken_at: Instant,
 }
 
+impl State {
+    fn first_expired(&self, now: Instant) -> Option<usize> {
+        let limit = member_files::erasure_deadline() / USED_PARTS;
+        self.ready.iter().position(|spare| spare.was.is_some() && now.since(spare.since) >= limit)
+    }
+}
+
 /// A file that can become a segment.
 #[derive(Debug)]
 struct Spare {
@@ -88,6 +98,8 @@ struct Spare {
     /// `None` when the file holds only zeros. Else the start of the segment that the file was before. Its old pages carry their
     /// WAL addresses: under another start they are recognized as garbage, but under the same start they could pass for valid WAL.
     was: Option<Lsn>,
+    /// When the file became a spare, or was found.
+    since: Instant,
 }
 
 impl Spare {
@@ -101,7 +113,7 @@ impl Spare {
         };
         match (number.parse(), was) {
             (Ok(number), Some(was)) if entry.metadata()?.len() == SEGMENT_FILE_BYTES => {
-                Ok(Some((number, Spare { path: entry.path(), was })))
+                Ok(Some((number, Spare { path: entry.path(), was, since: driver::now() })))
             }
             _ => Ok(None),
         }
@@ -204,7 +216,7 @@ impl Spares {
             (complete && state.ready.len() < self.target + SURPLUS_MAX).then(|| {
                 state.next += 1;
                 let name = format!("spare-{}-{}", state.next - 1, segment_file_name(start));
-                Spare { path: self.directory.join(name), was: Some(start) }
+                Spare { path: self.directory.join(name), was: Some(start), since: driver::now() }
             })
         };
         let to = spare.as_ref().map(|spare| spare.path.clone());
@@ -290,11 +302,11 @@ impl Spares {
             filled_once |= !missing;
             let pause = next_fill.since(driver::now());
             if room && (urgent || missing && pause.is_zero()) {
-                match self.create().await {
-                    Ok(path) => {
+                match self.create(None).await {
+                    Ok(spare) => {
                         refused = false;
                         notices.solved(FAILED);
-                        self.add(Spare { path, was: None });
+                        self.add(spare);
                         if filled_once {
                             next_fill = driver::now().after(FILL_PAUSE);
                         }
@@ -323,6 +335,16 @@ impl Spares {
                     }
                 }
             }
+            if !(room && urgent)
+                && let Some(used) = self.expired(driver::now())
+            {
+                // In place, since a full disk would have no room for another file.
+                match self.create(Some(used.path)).await {
+                    Ok(spare) => self.add(spare),
+                    Err(error) => tracing::warn!(%error, "a spare segment cannot be overwritten, and is removed"),
+                }
+                continue;
+            }
             // The free space is checked even when no log needs a segment, so that a disk that other programs fill is noticed.
             let wait = if missing && !pause.is_zero() { pause.min(LOOK_INTERVAL) } else { LOOK_INTERVAL };
             if let Some(Err(error)) = driver::timeout(wait, waiter.wait()).await {
@@ -331,13 +353,20 @@ impl Spares {
         }
     }
 
-    /// Gives up a file of the surplus if the disk has no room, or the logs are idle.
+    /// Gives up a file of the surplus if the disk has no room, the logs are idle, or its WAL has to go.
     fn unwanted(&self, room: bool, now: Instant) -> Option<Spare> {
         let mut state = self.lock();
         let is_unwanted = state.ready.len() > self.target && (!room || now.since(state.taken_at) >= SURPLUS_IDLE);
-        let spare = is_unwanted.then(|| state.ready.swap_remove(0))?;
+        let expired = state.first_expired(now).filter(|_| state.ready.len() > self.target);
+        let spare = state.ready.swap_remove(expired.or(is_unwanted.then_some(0))?);
         self.metrics.spare_segments.set(state.ready.len() as i64);
         Some(spare)
+    }
+
+    /// Gives up a used file whose WAL has to go.
+    fn expired(&self, now: Instant) -> Option<Spare> {
+        let mut state = self.lock();
+        state.first_expired(now).map(|index| state.ready.swap_remove(index))
     }
 
     fn set_full(&self, full: bool) {
@@ -371,18 +400,19 @@ impl Spares {
         self.metrics.spare_segments.set(state.ready.len() as i64);
     }
 
-    async fn create(&self) -> io::Result<PathBuf> {
+    /// Makes a file of zeros, from a `used` one or anew.
+    async fn create(&self, used: Option<PathBuf>) -> io::Result<Spare> {
         let number = {
             let mut state = self.lock();
             state.next += 1;
             state.next - 1
         };
-        let new = self.directory.join(format!("new-{number}"));
+        let new = used.clone().unwrap_or_else(|| self.directory.join(format!("new-{number}")));
         let spare = self.directory.join(format!("spare-{number}"));
         let result = async {
+            let create_new = used.is_none();
             let file =
-                File::open(&new, OpenOptions { write: true, create_new: true, direct: self.direct, durable: false })
-                    .await?;
+                File::open(&new, OpenOptions { write: true, create_new, direct: self.direct, durable: false }).await?;
             driver::fill_with_zeros(&file, SEGMENT_FILE_BYTES).await?;
             let (from, to) = (new.clone(), spare.clone());
             driver::unblock(move || std::fs::rename(from, to)).await
@@ -392,7 +422,7 @@ impl Spares {
             let _ = driver::unblock(move || std::fs::remove_file(new)).await;
             return Err(error);
         }
-        Ok(spare)
+        Ok(Spare { path: spare, was: None, since: driver::now() })
     }
 
     /// Bytes that this process may still use on the data disk.
@@ -492,6 +522,8 @@ mod tests {
             assert!(spares.unwanted(true, driver::now()).is_none());
             let later = driver::now().after(SURPLUS_IDLE);
             assert_eq!(SURPLUS_MAX - 1, std::iter::from_fn(|| spares.unwanted(true, later)).count());
+            assert!(spares.expired(driver::now()).is_none());
+            assert_eq!(2, std::iter::from_fn(|| spares.expired(later)).count());
         });
     }
 

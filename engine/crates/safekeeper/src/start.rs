@@ -142,6 +142,7 @@ async fn serve(
             driver::spawn(core.clone().run_timers());
             driver::spawn(core.clone().close_idle_files());
             driver::spawn(core.clone().age_recent_wal());
+            driver::spawn(core.clone().zero_leftovers());
             driver::spawn(replication_port::keep_slots(core.clone()));
             if let Some(archive) = archive {
                 driver::spawn(archive.keep(core.clone()));
