@@ -54,6 +54,12 @@ class Agent:
     given_max_loss_ms: int = 0
     knows_max_loss: bool = True
     """False for an older engine."""
+    fills_unlogged: bool = False
+    """Whether the compute has unlogged rows whenever it is the primary."""
+    stop_steps: int = 20
+    """How long a clean stop takes."""
+    stopping_for: int = 0
+    clean_stops: int = 0
 
     @property
     def max_loss_ms(self) -> int:
@@ -93,6 +99,7 @@ class Agent:
             shard_map_version=self.shard_map_version,
             shards=self.shards,
             max_loss_ms=self.max_loss_ms,
+            has_unlogged_rows=self.fills_unlogged and self.role is ComputeRole.PRIMARY,
         )
 
     def start(self, now: int) -> None:
@@ -106,6 +113,8 @@ class Agent:
     def kill(self, now: int, *, lose_disk: bool = False) -> None:
         """Kills agent and PostgreSQL."""
         self.running, self.frozen, self.since_ms, self.leaves_at_ms = False, False, now, None
+        # A clean stop has begun with the removal of the grant.
+        self.term = 0 if self.state == "stopping" else self.term
         self._drop("ended")
         if lose_disk:
             self.term, self.floor, self.attempt, self.disk = 0, 0, 0, ""
@@ -125,18 +134,27 @@ class Agent:
         if self.predecessor_ended:
             self.acknowledge_from_ms = 0
 
-    def demote(self, term: int) -> None:
+    def demote(self, term: int, *, cleanly: bool = False) -> None:
         """Ends the writer of this term or a lower one for good."""
         if term < self.term:
             return
         self.floor = max(self.floor, term)
-        self._fenced()
+        if not cleanly or self.role is not ComputeRole.PRIMARY:
+            self._fenced()
+        elif self.state != "stopping":
+            self.state, self.stopping_for = "stopping", 0
 
     def step(self, reachable: list[Acceptor], now: int, draw: Callable[[], int]) -> int | None:
         """Runs the agent for 50 ms; returns the id of a commit that was acknowledged to its client."""
         if not self.awake:
             return None
         self._learn(reachable)
+        if self.state == "stopping":
+            self.stopping_for += 1
+            if self.stopping_for > self.stop_steps:
+                self.clean_stops += 1
+                self._fenced()
+                return None
         if self.role is ComputeRole.PRIMARY:
             return self._write(reachable, now, draw)
         if self.term and self.end_of_log is None:

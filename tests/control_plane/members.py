@@ -55,6 +55,8 @@ class Members:
         """Members whose machines stay down: the platform does not start them."""
         self.set_back: set[str] = set()
         """Safekeepers whose disks a test has set back."""
+        self.fills_unlogged = False
+        """Whether new computes have unlogged rows as primaries."""
         self.broken: set[str] = set()
         """Branches whose computes never finish starting."""
         self.nodes = Nodes()
@@ -197,7 +199,7 @@ class Members:
         if agent is not None and agent.lost:
             self.ghosts.append(agent)
         if agent is None or agent.lost or (agent.writer, agent.branch) != (writer, branch):
-            agent = self.agents[name] = Agent(name, writer, "", branch=branch)
+            agent = self.agents[name] = Agent(name, writer, "", branch=branch, fills_unlogged=self.fills_unlogged)
         if is_outdated:
             agent.kill(now, lose_disk=not agent.disk)
         agent.disk, agent.given_max_loss_ms = agent.disk or self._new_id(), limit_in(manifest)

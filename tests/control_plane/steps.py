@@ -222,7 +222,7 @@ class Steps:
                 if is_new:
                     self.rules.writers.judge_grant(agent.branch, step, grants_seen)
             case Demote():
-                agent.demote(step.term)
+                agent.demote(step.term, cleanly=step.cleanly)
                 return DemoteReply(Lsn(agent.commit))
             case CommitLogEnd():
                 commit_end(

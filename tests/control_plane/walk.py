@@ -133,8 +133,9 @@ MIXES = {
 
 
 def walk(mix: Mix, seed: int, planner: Planner = plan, heal: Callable[[World], None] = World.heal) -> World:
-    """Runs the walk of a seed; every third is on one machine. Raises: Violation."""
+    """Runs the walk of a seed; every third is on one machine, and every fourth has unlogged rows. Raises: Violation."""
     world = World(demo(**mix.spec), planner, has_local_proxy=seed % 3 == 2)
+    world.members.fills_unlogged = seed % 4 == 1
     try:
         run(world, draw(mix, seed), heal)
     except Violation as violation:

@@ -7,6 +7,7 @@ import pytest
 
 from lakebase_testing.local import LocalLakebase, compute_spec
 from lakebase_testing.postgres import number, value
+from lakebase_testing.storage_faults import plain_file_instead
 from lakebase_testing.waiting import wait_for
 
 STATEMENTS = "pg_stat_statements.stat"
@@ -43,6 +44,31 @@ def test_autovacuum_comes_for_rows_that_died_before_a_failover(lakebase: LocalLa
     assert ask(lakebase, counter.format("n_tup_del", "wanted")) == 0
     wait_for("a vacuum", lambda: ask(lakebase, counter.format("autovacuum_count", "wanted")))
     assert ask(lakebase, counter.format("analyze_count", "unwanted")) == 0
+
+
+@pytest.mark.promise("Unlogged tables survive a planned change of the primary")
+def test_planned_changes_of_the_primary_keep_unlogged_rows(lakebase: LocalLakebase) -> None:
+    """Regression: with a replica, the primary was fenced before it could stop, so a restart emptied the tables."""
+    lakebase.declare(compute=compute_spec(1))
+    first = lakebase.wait_ready().primary
+    with lakebase.connect() as connection:
+        connection.execute("create unlogged table carts (i int primary key)")
+    lakebase.command("switchover")
+    log = lakebase.directory.log(first).read_text()
+    assert "unlogged tables are saved" not in log, "without rows, the switchover waits for no stop"
+    lakebase.wait_ready()
+    assert ask(lakebase, "insert into carts values (7) returning i") == 7
+
+    lakebase.command("restart")
+
+    assert lakebase.wait_ready().primary == first
+    with lakebase.connect() as connection:
+        assert number(connection, "select count(*) from carts") == 1
+        connection.execute("drop table carts; create unlogged sequence tickets; select nextval('tickets')")
+    lakebase.command("switchover")
+    assert ask(lakebase, "select nextval('tickets')") == 2
+    with lakebase.connect() as connection:
+        connection.execute("drop sequence tickets")
 
 
 @pytest.mark.promise("Statistics survive a sleep")
@@ -82,6 +108,9 @@ def test_a_sleep_keeps_statistics_and_unlogged_rows(lakebase: LocalLakebase) -> 
         # Empty pages, as PostgreSQL adds them.
         os.truncate(lakebase.directory.volume(lakebase.wait_ready().primary) / "data/pgdata" / file, 1 << 30)
     wait_for("the reason", lambda: lakebase.condition("Asleep") == "False/UnloggedTables")
-    lakebase.command("down")
+    with plain_file_instead(lakebase.directory.root / "objects"):
+        refused = lakebase.command("down", check=False)
+    assert "down --may-empty-unlogged" in refused.stderr, refused
+    wait_for("a stop", lambda: "the data is kept" in lakebase.command("down", check=False).stdout)
     lakebase.up()
     assert ask(lakebase, "select i from scratch limit 1") == 1

@@ -291,9 +291,10 @@ class ComputeAgent(AdminClient):
         body = {"term": term, "writer": writer, "predecessor_ended": predecessor_ended}
         await self._call("POST", "/v1/grant", Reply, body)
 
-    async def demote(self, term: int) -> DemoteReply:
+    async def demote(self, term: int, *, cleanly: bool = False) -> DemoteReply:
         """`POST /v1/demote`; PostgreSQL and all its backends are gone when this returns. Raises: CallFailed."""
-        answer = await self._call("POST", "/v1/demote", replies.Demoted, {"term": term}, LONG_CALL_SECONDS)
+        body = {"term": term, "cleanly": True} if cleanly else {"term": term}
+        answer = await self._call("POST", "/v1/demote", replies.Demoted, body, LONG_CALL_SECONDS)
         return DemoteReply(answer.commit_lsn or NO_LSN)
 
     async def commit_log_end(self, term: int) -> None:
@@ -547,6 +548,7 @@ def _compute_report(reply: replies.ComputeStatus) -> ComputeReport:
         slots=None
         if slots is None
         else tuple(SlotReport(it.name, it.restart_lsn, it.confirmed_lsn, it.invalidation_reason) for it in slots),
+        has_unlogged_rows=bool(reply.has_unlogged_rows),
     )
 
 

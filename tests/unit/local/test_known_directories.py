@@ -8,10 +8,12 @@ from unittest.mock import Mock
 import pytest
 
 from lakebase_operator.__main__ import main
+from lakebase_operator.cli.local import down
 from lakebase_operator.platform.local import manifests
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.known_directories import default_directory, remember, remembered
+from lakebase_operator.platform.local.unlogged_rows import UnloggedRows
 
 
 def made(root: Path) -> Directory:
@@ -37,6 +39,21 @@ def test_commands_find_the_lakebase_above(project: Path, capsys: pytest.CaptureF
     assert main(["local", "down"]) == 0
 
     assert f"the data is kept in {project}/.lakebase" in capsys.readouterr().out
+
+
+def test_down_says_if_unlogged_tables_were_not_saved(
+    project: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: it said that the data is kept. What an earlier stop has logged does not count."""
+    log = project / "log"
+    log.write_text("unlogged tables are saved for the next start\n")
+    rows = UnloggedRows("demo", "object storage does not answer", log, log.stat().st_size)
+    monkeypatch.setattr(down, "is_stopped", Mock(return_value=False))
+    monkeypatch.setattr(down, "find_unlogged_rows", Mock(return_value=[rows]))
+
+    assert main(["local", "down", "--may-empty-unlogged"]) == 0
+
+    assert "the unlogged tables of demo were not saved" in capsys.readouterr().out
 
 
 def test_the_nearest_directory_wins(project: Path) -> None:

@@ -717,7 +717,7 @@ impl Agent {
                 let answer = self.take_grant(grant, predecessor_ended);
                 let _receiver_gone = reply.send(answer);
             }
-            Event::Request(Request::Demote { term, reply }) => self.demote_at_once(term, reply),
+            Event::Request(Request::Demote { term, reply, .. }) => self.demote_at_once(term, reply),
             Event::Request(Request::ReplaceShards { map, reply }) => {
                 let answer = self.take_shards(map);
                 let _receiver_gone = reply.send(answer);

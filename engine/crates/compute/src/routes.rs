@@ -90,6 +90,8 @@ pub enum Request {
     /// End this writer's term, if it is the given one or an earlier one.
     Demote {
         term: Term,
+        /// Whether PostgreSQL is shut down, which keeps its unlogged relations, instead of killed.
+        cleanly: bool,
         /// Answered when all processes of this writer's PostgreSQL have ended, with the position that it had committed, if it was
         /// a writer.
         reply: oneshot::Sender<Result<Option<Lsn>, DemoteRefused>>,
@@ -188,6 +190,8 @@ struct GrantBody {
 #[serde(deny_unknown_fields)]
 struct DemoteBody {
     term: u64,
+    #[serde(default)]
+    cleanly: bool,
 }
 
 /// The answer to `POST /v1/demote`.
@@ -222,7 +226,7 @@ async fn demote(State(shared): State<Shared>, body: Unread) -> Result<Response, 
     // A caller that may grant a term may also end it.
     let body: DemoteBody = body.authorized(Call::Grant, shared.log).await?;
     let (reply, answer) = oneshot::channel();
-    (shared.ask)(Request::Demote { term: Term(body.term), reply });
+    (shared.ask)(Request::Demote { term: Term(body.term), cleanly: body.cleanly, reply });
     match answer.await {
         Ok(Ok(commit_lsn)) => {
             let commit_lsn = commit_lsn.map(|lsn| lsn.to_string());

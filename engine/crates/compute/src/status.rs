@@ -143,6 +143,8 @@ pub struct StatusFields {
     pub raised_settings: BTreeMap<String, i32>,
     /// The logical slots of a writer that takes connections; `None` in every other state.
     pub slots: Option<Vec<SlotStatus>>,
+    /// Whether the writer has unlogged rows, which only a clean stop keeps. Stays set until that stop has stored them.
+    pub has_unlogged_rows: bool,
     /// The reloadable settings that PostgreSQL was last told to read; `None` before the first time.
     pub followed_settings: Option<BTreeMap<String, String>>,
     /// Settings that PostgreSQL refuses, each with the reason. PostgreSQL runs without them.
@@ -227,6 +229,8 @@ pub struct StatusBody<'a> {
     kept_for_replicas: KeptRowsBody<'a>,
     raised_settings: &'a BTreeMap<String, i32>,
     slots: Option<&'a [SlotStatus]>,
+    #[serde(default)]
+    has_unlogged_rows: bool,
     followed_settings: Option<&'a BTreeMap<String, String>>,
     refused_settings: &'a BTreeMap<String, String>,
     hba_sha256: Option<&'a str>,
@@ -409,6 +413,7 @@ impl Status {
             },
             raised_settings: &fields.raised_settings,
             slots: fields.slots.as_deref(),
+            has_unlogged_rows: fields.has_unlogged_rows,
             followed_settings: fields.followed_settings.as_ref(),
             refused_settings: &fields.refused_settings,
             hba_sha256: fields.hba_sha256.as_deref(),

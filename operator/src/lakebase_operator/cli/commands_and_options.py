@@ -252,7 +252,7 @@ def _local() -> list[click.Command]:
             "down",
             "Stop the lakebase and its branches; the data is kept for the next `up`",
             ["local.down:down"],
-            [_DIR_IF_GIVEN, delete],
+            [_DIR_IF_GIVEN, delete, option("--may-empty-unlogged", "", "stop even if unlogged tables cannot be saved")],
             epilog="--delete-data takes no lakebase above the current directory, unless --dir names it.",
         ),
     ]

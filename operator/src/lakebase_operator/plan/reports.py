@@ -283,6 +283,8 @@ class ComputeReport:
     """`name = value` of the settings that are higher than declared because the log requires it."""
     slots: tuple[SlotReport, ...] | None = None
     """The logical slots of a primary that takes connections; None from an older agent."""
+    has_unlogged_rows: bool = False
+    """The primary has rows that only a clean stop keeps, and has not stored them yet."""
 
 
 @dataclass(frozen=True)

@@ -236,6 +236,7 @@ class ComputeStatus(Reply):
     max_loss_ms: NonNegativeInt | None = None
     commits_held: str | None = None
     replica_trouble: str | None = None
+    has_unlogged_rows: bool | None = None
 
 
 class Usage(Reply):

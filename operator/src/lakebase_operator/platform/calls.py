@@ -62,8 +62,8 @@ async def call(clients: Clients, step: Call) -> Answer:
             await clients.safekeeper(member).set_membership(identity, configuration)
         case Grant(member, term, writer, predecessor_ended):
             await clients.compute(member).grant(term, writer, predecessor_ended)
-        case Demote(member, term):
-            return await clients.compute(member).demote(term)
+        case Demote(member, term, cleanly):
+            return await clients.compute(member).demote(term, cleanly=cleanly)
         case CommitLogEnd(member, term):
             await clients.compute(member).commit_log_end(term)
         case PushShardMap(member, version, shards):

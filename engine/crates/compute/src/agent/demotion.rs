@@ -10,7 +10,7 @@ use crate::routes::DemoteRefused;
 pub(super) type DemoteReply = oneshot::Sender<Result<Option<Lsn>, DemoteRefused>>;
 
 impl Agent {
-    /// Ends the term. If PostgreSQL is writing, the caller must kill it before it answers the request.
+    /// Ends the term. If PostgreSQL is writing, the caller must end it before it answers the request.
     ///
     /// # Errors
     /// This writer has a later term, or the end of the term cannot be saved.

@@ -96,7 +96,7 @@ impl Agent {
             launched != Launched::Promoted && uploader.as_ref().is_none_or(AdvisoryUploader::has_statistics);
         let recounts = !has_statistics && elected.ballot.term > Term(1);
         let mut ended = self.supervise(&postgres, area, uploader.as_mut(), launched, recounts);
-        if self.stop_requests == 0 && !ended.is_explained() {
+        if !self.is_told_to_stop(&ended) && !ended.is_explained() {
             ended.why = ended.how.map(|how| self.describe_exit(how, ended.was_ready));
         }
         *kill_switch.lock().unwrap_or_else(PoisonError::into_inner) = None;
@@ -106,6 +106,7 @@ impl Agent {
         if let Some(uploader) = &mut uploader {
             self.finish_log(uploader, &ended, launched)?;
         }
+        self.status.fields().has_unlogged_rows = false;
         self.send_to_pages(PagesCommand::StopServing)?;
         self.status.cache().set_blocks(None);
         if ended.is_clean() {
@@ -114,11 +115,15 @@ impl Agent {
                 None => self.mark_clean(elected.ballot, &disk)?,
             }
         }
-        for reply in ended.demoted.drain(..) {
+        for reply in ended.demoted.drain(..).chain(ended.demoted_cleanly.drain(..)) {
             let _receiver_gone = reply.send(Ok(self.committed()));
             ended.was_demoted = true;
         }
         Ok(ended.outcome(self.stop_requests > 0))
+    }
+
+    fn is_told_to_stop(&self, end: &RunEnd) -> bool {
+        self.stop_requests > 0 || !end.demoted_cleanly.is_empty()
     }
 
     /// If PostgreSQL is shut down: waits until all its WAL is committed, and keeps its files and its unlogged relations.
@@ -177,12 +182,16 @@ impl Agent {
         let mut _recount = None;
         let mut slots_due = Instant::now();
         let (mut closing, segment_bytes) = (WalClosing::new(), area.segment_bytes.load(Relaxed));
+        let mut unlogged_due = Instant::now();
         loop {
             self.follow_settings(postgres);
             if ready_since.is_some_and(|since: Instant| since.elapsed() >= GOOD_RUN) {
                 self.note_good_start();
             }
-            if self.stop_requests > 0 && !stopping {
+            if !stopping {
+                self.report_unlogged_rows(&mut unlogged_due);
+            }
+            if self.is_told_to_stop(&end) && !stopping {
                 stopping = true;
                 self.status.set_state(State::Stopping);
                 escalation.at = Some(Instant::now() + self.settings.config.postgres.stop_timeout);
@@ -282,7 +291,8 @@ impl Agent {
                     self.status.set_state(State::Fenced);
                     postgres.kill_switch().kill();
                 }
-                Event::Request(Request::Demote { term, reply }) => match self.end_term(term) {
+                Event::Request(Request::Demote { term, cleanly, reply }) => match self.end_term(term) {
+                    Ok(()) if cleanly => end.demoted_cleanly.push(reply),
                     Ok(()) => {
                         end.demoted.push(reply);
                         postgres.kill_switch().kill();

@@ -80,6 +80,8 @@ pub(super) struct RunEnd {
     pub(super) fenced: bool,
     /// The requests to demote that wait for PostgreSQL's end.
     pub(super) demoted: Vec<DemoteReply>,
+    /// The requests to demote cleanly, which wait until the unlogged relations are stored, too.
+    pub(super) demoted_cleanly: Vec<DemoteReply>,
     pub(super) was_demoted: bool,
 }
 

@@ -21,6 +21,7 @@ from lakebase_operator.cli.local.declare import (
     failed_entries,
     follows_manifest,
 )
+from lakebase_operator.cli.local.down import stop
 from lakebase_operator.cli.local.up_output import print_how_to_connect, print_location
 from lakebase_operator.cli.local.up_wait import ImportFailed, wait_available
 from lakebase_operator.cli.terminal_line import LINE
@@ -255,5 +256,5 @@ def _run_in_foreground(directory: Directory) -> None:
     except KeyboardInterrupt:
         with held():
             print("everything is being stopped ...", flush=True)
-            bring_down(directory, delete=False)
-            print("everything has stopped; the data is kept")
+            # The processes end with this command, so it cannot refuse.
+            stop(directory, may_empty_unlogged=True)

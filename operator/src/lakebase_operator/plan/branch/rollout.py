@@ -35,6 +35,7 @@ from lakebase_operator.plan.branch.resize_or_restart import (
 from lakebase_operator.plan.branch.roles import needs_libraries
 from lakebase_operator.plan.branch.store_check import may_restart
 from lakebase_operator.plan.branch.terms import SWITCHOVER_LAG_MAX_BYTES, record
+from lakebase_operator.plan.branch.unlogged_rows import awaited_for_unlogged_rows
 from lakebase_operator.plan.cluster.addresses import has_wrong_addresses
 from lakebase_operator.plan.cluster.extensions import supplied, wanted_preloads
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
@@ -466,7 +467,7 @@ def _obstacle(draft: Draft, log: Log, first: Manifest, outdated: list[Manifest])
         restarted = replicas(draft, excluded={*waiting, draft.stored.primary})
         if restarted and _is_behind(draft, log, restarted[0].name):
             return f"{restarted[0].name} to catch up"
-    return ""
+    return awaited_for_unlogged_rows(draft) if first.name == draft.stored.primary else ""
 
 
 def first_unhealthy(draft: Draft, log: Log) -> str:

@@ -12,6 +12,7 @@ from lakebase_operator.plan.branch.terms import (
     is_term_taken,
     record,
 )
+from lakebase_operator.plan.branch.unlogged_rows import awaited_for_unlogged_rows
 from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
     cannot_start,
@@ -106,7 +107,9 @@ def _hand_over(draft: Draft, log: Log) -> None:
         if is_leaving(draft, grant.name) or not is_better:
             continue
         if not _missing_bytes(draft, log, grant.name, is_urgent=is_urgent):
-            if is_lost(draft, primary) or pause_poolers(draft):
+            if not is_urgent and (awaited := awaited_for_unlogged_rows(draft)):
+                draft.wait(f"{primary}: the move from its cordoned node waits for {awaited}")
+            elif is_lost(draft, primary) or pause_poolers(draft):
                 record(draft, log, grant, FailoverCause.SWITCHOVER)
             return
     if is_leaving(draft, primary):
@@ -183,8 +186,9 @@ def _take_up_request(draft: Draft, log: Log) -> None:
     if behind:
         who = "whose page servers are" if target.is_spare else "which is"
         postpone(draft, request, f"{target.name}, {who} {behind >> 20} MiB behind")
-        return
-    if pause_poolers(draft):
+    elif awaited := awaited_for_unlogged_rows(draft):
+        postpone(draft, request, awaited)
+    elif pause_poolers(draft):
         record(draft, log, target, FailoverCause.SWITCHOVER, request=request)
 
 

@@ -17,6 +17,7 @@ from lakebase_operator.api.status import (
     Topic,
 )
 from lakebase_operator.plan.branch.endpoints import endpoints_for, open_endpoints
+from lakebase_operator.plan.branch.unlogged_rows import STOP_MS_MAX, has_unlogged_rows, page_server_in_trouble
 from lakebase_operator.plan.core.computes import (
     cannot_start,
     has_ended,
@@ -93,6 +94,9 @@ def _fence(draft: Draft, log: Log, failover: FailoverState) -> None:
         end_of_log = format_lsn(report.end_of_log or NO_LSN) if report else ""
         _next_phase(draft, failover, FailoverPhase.PROMOTE, end_of_log=end_of_log)
         return
+    if _stop_cleanly(draft, log, failover):
+        _close_read_write(draft, failover)
+        return
     answers = fenced_majority(draft, log, failover)
     if answers:
         _end_of_log(draft, log, failover, answers)
@@ -104,6 +108,27 @@ def _fence(draft: Draft, log: Log, failover: FailoverState) -> None:
         if acceptor is not None:
             draft.do(Fence(acceptor.name, draft.identity, failover.term, failover.writer))
     _demote_predecessors(draft, failover)
+
+
+def _stop_cleanly(draft: Draft, log: Log, failover: FailoverState) -> bool:
+    """In a switchover, lets a primary with unlogged rows stop first: fenced, it could not commit its shutdown checkpoint.
+
+    Returns whether the fence waits for that. It never waits for a primary that has failed, or beyond STOP_MS_MAX.
+    """
+    name = failover.from_primary
+    is_planned = failover.cause is FailoverCause.SWITCHOVER and name != failover.target
+    if not is_planned or not has_unlogged_rows(draft, name) or log.term != failover.from_term:
+        return False
+    report = draft.observed.computes[name].report
+    if report is None or draft.since_ms(failover.started_ms) > STOP_MS_MAX:
+        return False
+    if report.state != "stopping":
+        # Only an eviction gets here without the page servers. A replica can take over without them, but a cold start cannot.
+        if not is_primary(report, failover.from_term) or page_server_in_trouble(draft):
+            return False
+        draft.do(Demote(name, failover.from_term, cleanly=True))
+    draft.wait(f"waits for {name} to save its unlogged tables", failover.topic)
+    return True
 
 
 def _demote_predecessors(draft: Draft, failover: FailoverState) -> None:

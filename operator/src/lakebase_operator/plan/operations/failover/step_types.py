@@ -19,3 +19,5 @@ class Demote:
 
     member: str
     term: int
+    cleanly: bool = False
+    """Shut PostgreSQL down and store its unlogged rows, instead of killing it. Only for an agent that reports such rows."""

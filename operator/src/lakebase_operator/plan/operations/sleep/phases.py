@@ -15,6 +15,7 @@ from lakebase_operator.plan.branch.fence import fence_to_nobody
 from lakebase_operator.plan.branch.lakehouse import is_verifying, lacks_commits
 from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch.terms import is_known_as_main, is_term_taken, known_term, record
+from lakebase_operator.plan.branch.unlogged_rows import STOP_MS_MAX, awaited_for_unlogged_rows
 from lakebase_operator.plan.client_model import ActivityReport
 from lakebase_operator.plan.cluster.membership import is_change_due
 from lakebase_operator.plan.core.admission import Work, held_by
@@ -31,15 +32,12 @@ from lakebase_operator.plan.core.seal import is_seen_open, is_stream_in_trouble,
 from lakebase_operator.plan.model import RemoveMember, RequestKind
 from lakebase_operator.plan.operations.sleep.activity import Awake, uses
 from lakebase_operator.plan.reports import LastReport
-from lakebase_operator.resources.roles import ROLES
 from lakebase_operator.resources.site import Role
 
 LOCAL_PROXY_SETTLE_MS = 500
 """The same with a local proxy, which confirms its targets."""
 PHASE_MS_MAX = 15_000
 """After this long, closing is given up."""
-STOP_MS_MAX = 1000 * ROLES[Role.COMPUTE].stop_seconds
-"""How long the fence and a wake wait for the primary's stop, which saves the unlogged tables."""
 PROXY_SILENT_MS_MAX = 30_000
 """A lakebase whose proxy is silent for this long wakes, since no client could wake it. Replacing the proxy's pod takes less."""
 
@@ -161,6 +159,9 @@ def _close(draft: Draft, log: Log, sleep: SleepState) -> None:
     is_reopened = sleep.phase is SleepPhase.CLOSED and not _is_closed(draft)
     if why_awake(draft, log) is not None or is_reopened or spent_ms > PHASE_MS_MAX:
         draft.grant(sleep=None)
+        return
+    if not draft.spec.compute.sleep_empties_unlogged_tables and (awaited := awaited_for_unlogged_rows(draft)):
+        draft.wait(f"sleep waits for {awaited}")
         return
     if sleep.phase is SleepPhase.CLOSING:
         if _is_closed(draft):
