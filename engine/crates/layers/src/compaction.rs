@@ -8,6 +8,7 @@
 //! - Reads have spent as much on the bands as it costs to write them again ([`read_cost_bytes`]).
 //! - The history has ended within bands that are as large as the image.
 //! - The indexes of the shard exceed [`Limits::index_bytes_max`], and the tile has many records.
+//! - Deleted data has to go: see `erasure.rs`.
 //!
 //! Each band is an upload, however small. So a shard with many tiles *gathers* level 0 until it has [`Limits::band_bytes_min`] for
 //! each tile: it merges the newest layers into a *row* of level 0, which is cut by size only and counts as one layer. A shard with
@@ -112,12 +113,20 @@ pub struct LayerFacts {
     pub self_contained: BTreeSet<LayerId>,
     /// What reads have spent on each layer: the sum of [`read_cost_bytes`].
     pub read_costs: BTreeMap<LayerId, u64>,
+    /// [`crate::Index::oldest`] of the layers for which it is known. One that is missing here is erased sooner.
+    pub oldest: BTreeMap<LayerId, Lsn>,
 }
 
 impl LayerFacts {
     /// For a shard of `branch` whose layers were never read.
     pub fn new(branch: BranchId) -> LayerFacts {
         LayerFacts { branch, ..LayerFacts::default() }
+    }
+
+    /// Whether the delta layer may have a value at or below `lsn`. Values behind a cut count as of the cut.
+    pub(crate) fn has_values_by(&self, layer: &LayerDescription, lsn: Lsn) -> bool {
+        let oldest = self.oldest.get(&layer.id).map_or(layer.lsns.after.advance(1), |oldest| *oldest);
+        layer.values > 0 && oldest.min(layer.lsns.through) <= lsn
     }
 
     /// Whether reads have spent as much on `layers` as it costs to write them again, with `further_bytes`. If all are inherited,
@@ -144,7 +153,7 @@ pub enum Choice {
     Images {
         /// The keys of a tile.
         keys: KeyRange,
-        /// End of the tile's newest band.
+        /// End of the tile's newest band, or the horizon.
         lsn: Lsn,
     },
 }
@@ -152,8 +161,8 @@ pub enum Choice {
 /// Delta layers to merge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergeTask {
-    /// Oldest first; those with equal positions in the order of their keys. Together they cover exactly `keys` and `lsns`. Read only the values that each one
-    /// [covers](LayerDescription::covers).
+    /// Oldest first; those with equal positions in the order of their keys. Together they cover `keys` and `lsns`. Read only the
+    /// values that each one [covers](LayerDescription::covers), and that lie within `lsns`: an image hides older ones.
     pub layers: Vec<LayerDescription>,
     /// The level of the new layers: 0 if they are gathered, 1 if they are bands.
     pub level: u8,
@@ -166,7 +175,7 @@ pub struct MergeTask {
     /// Existing delta layers, by first key, that the merge may extend to later positions instead of writing empty layers: see
     /// [`crate::Split::beneath`].
     pub beneath: BTreeMap<Key, LayerDescription>,
-    /// [`Limits::chain_max`].
+    /// [`Limits::chain_max`]; with `u32::MAX` the merge writes no images.
     pub chain_max: u32,
 }
 
@@ -225,7 +234,7 @@ pub fn level0_height<'a>(layers: impl Iterator<Item = &'a LayerDescription>) -> 
     most
 }
 
-fn level0_task(map: &LayerMap, limits: &Limits, facts: &LayerFacts) -> Option<MergeTask> {
+pub(crate) fn level0_task(map: &LayerMap, limits: &Limits, facts: &LayerFacts) -> Option<MergeTask> {
     let is_level0 = |layer: &&LayerDescription| layer.kind == LayerKind::Delta && layer.level == 0;
     let mut layers: Vec<&LayerDescription> = map.layers().filter(is_level0).collect();
     layers.sort_by_key(|layer| layer.lsns);
@@ -421,7 +430,9 @@ impl Tile<'_> {
         if !is_high && !for_reads {
             return None;
         }
-        let lsns = LsnRange { after: bands[0].lsns.after, through: bands[bands.len() - 1].lsns.through };
+        // A band can reach across an image that erasure wrote. The layers below that image are gone.
+        let hidden = if self.image.lsns.through <= map.horizon() { self.image.lsns.through } else { Lsn::INVALID };
+        let lsns = LsnRange { after: bands[0].lsns.after.max(hidden), through: bands[bands.len() - 1].lsns.through };
         Some(Choice::Merge(MergeTask::uncut(bands.iter().copied().copied().collect(), 1, self.keys, lsns, limits)))
     }
 
@@ -463,7 +474,13 @@ fn first_to_merge(sizes: &[u64], is_high: bool, limits: &Limits) -> Option<usize
 
 impl MergeTask {
     /// A merge whose new layers are cut by size only.
-    fn uncut(layers: Vec<LayerDescription>, level: u8, keys: KeyRange, lsns: LsnRange, limits: &Limits) -> MergeTask {
+    pub(crate) fn uncut(
+        layers: Vec<LayerDescription>,
+        level: u8,
+        keys: KeyRange,
+        lsns: LsnRange,
+        limits: &Limits,
+    ) -> MergeTask {
         let (cuts, beneath) = Default::default();
         MergeTask { layers, level, keys, lsns, cuts, beneath, chain_max: limits.chain_max }
     }
@@ -479,7 +496,7 @@ impl MergeTask {
     /// # Errors
     /// Those of planning a read, except that the horizon does not matter.
     pub fn images_due(&self, map: &LayerMap, key: Key, indexes: &impl Indexes) -> Result<Vec<Lsn>, PlanError> {
-        if let Ok(KeyKind::Slru(Slru::TransactionStatus, _)) = key.kind() {
+        if self.chain_max == u32::MAX || matches!(key.kind(), Ok(KeyKind::Slru(Slru::TransactionStatus, _))) {
             return Ok(Vec::new());
         }
         let (mut due, mut newest, mut chain) = (Vec::new(), None, 0);
@@ -489,7 +506,8 @@ impl MergeTask {
             if !index.may_have(hash) {
                 continue;
             }
-            for value in index.values_of(key).take_while(|value| layer.covers(key, value.lsn)) {
+            let values = index.values_of(key).skip_while(|value| value.lsn <= self.lsns.after);
+            for value in values.take_while(|value| layer.covers(key, value.lsn)) {
                 // A new page needs no look at the older layers, whose indexes a merge would have to load for it.
                 if newest.is_none() && !value.kind.starts_page() && self.level > 0 {
                     chain = map.plan_kept(key, self.lsns.after, Lsn::INVALID, indexes)?.value_count() as u32;

@@ -132,6 +132,8 @@ pub struct Index {
     /// Keys with a value that starts the page.
     started_keys: u32,
     chain_max: u32,
+    /// The lowest LSN of a value.
+    oldest: Lsn,
     /// Filter of a delta layer. An image layer has none, because it has almost every key that reads look for.
     filter: KeyFilter,
     unfinished: Option<Unfinished>,
@@ -151,6 +153,7 @@ impl Index {
             values: 0,
             started_keys: 0,
             chain_max: 0,
+            oldest: Lsn::MAX,
             filter: KeyFilter::default(),
             unfinished: None,
         }
@@ -174,6 +177,7 @@ impl Index {
             last.is_started |= kind.starts_page();
         }
         self.values += 1;
+        self.oldest = self.oldest.min(lsn);
     }
 
     /// Encodes the last key; returns what the next key is encoded against.
@@ -284,6 +288,11 @@ impl Index {
     /// The longest chain of a key: the most values of this layer that a read needs.
     pub fn chain_max(&self) -> u32 {
         self.chain_max
+    }
+
+    /// The lowest LSN of a value; [`Lsn::MAX`] if there is none.
+    pub fn oldest(&self) -> Lsn {
+        self.oldest
     }
 
     /// Whether reads of nearly all the layer's keys need no older layer, because a value here starts the page. The margin is for
@@ -442,6 +451,7 @@ impl Index {
                 }
                 (last, chain) = (entry.lsn, if entry.kind.starts_page() { 1 } else { chain + 1 });
                 is_started |= entry.kind.starts_page();
+                self.oldest = self.oldest.min(entry.lsn);
                 place = self.behind(&entry, place);
             }
             self.started_keys += u32::from(is_started);

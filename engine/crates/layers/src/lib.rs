@@ -1,8 +1,9 @@
 //! Layers: the files in which a page server keeps changes of pages, so that it can read any page as of any position.
 //!
 //! An [`OpenLayer`] collects values (WAL records, page images) in memory. Frozen, it becomes a *delta layer* file. *Image layers*
-//! have all pages of a range of keys as of one LSN. [`choose`] decides what to compact, [`collect`] which layers to remove. The
-//! [`LayerMap`] knows the live layers; with their indexes in memory it plans a read down to the bytes ([`LayerMap::plan_read`]).
+//! have all pages of a range of keys as of one LSN. [`choose`] decides what to compact, [`Erasure`] what to write again so that
+//! deleted data goes, and [`collect`] which layers to remove. The [`LayerMap`] knows the live layers; with their indexes in memory it
+//! plans a read down to the bytes ([`LayerMap::plan_read`]).
 //! [`derive`] makes the first manifest of a shard from the manifests of the shards that it replaces, and
 //! [`derive_branch`] that of a branch's shard.
 //!
@@ -18,6 +19,7 @@ mod block;
 mod check;
 mod compaction;
 mod derive;
+mod erasure;
 mod error;
 mod filter;
 mod format;
@@ -41,6 +43,7 @@ pub use compaction::{
     read_cost_bytes, tile_tasks,
 };
 pub use derive::{BranchPoint, DeriveError, derive, derive_branch};
+pub use erasure::{Erasure, ErasureStep, level0_begin};
 pub use error::{LayerError, PutError};
 pub use filter::KeyHash;
 pub use format::{ByteRange, HEADER_BYTES, LayerFile, TRAILER_BYTES, VERSION};

@@ -39,6 +39,10 @@ pub struct Status {
     #[serde(with = "text")]
     #[schemars(with = "String", extend("format" = "lsn"))]
     pub horizon_lsn: Lsn,
+    /// What was deleted up to here is in no layer of the shard. 0/0 until the first pass of erasure since the start has ended.
+    #[serde(with = "text", default)]
+    #[schemars(with = "String", extend("format" = "lsn"))]
+    pub erased_lsn: Lsn,
     /// Object storage has the log up to here.
     #[serde(with = "text")]
     #[schemars(with = "String", extend("format" = "lsn"))]

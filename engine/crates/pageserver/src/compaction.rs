@@ -27,6 +27,7 @@ use crate::{
     fault_point,
     faults::FAULTS_SHOWN,
     flush::WriteError,
+    history::erasure_step,
     images_between::ImagesBetween,
     layer_files::{LayerFault, NoRoom, Purpose},
     layer_reader::{Image, LayerReader},
@@ -138,6 +139,7 @@ pub async fn compact_in_background(owner: Rc<Owner>) {
     }
     let index_bytes_max = owner.state.borrow().indexes().bytes_max() / INDEX_SHARE_OF_NEWEST;
     let limits = Limits { index_bytes_max, ..Limits::DEFAULT };
+    let interval = INTERVAL.min(erasure_step());
     while !owner.tasks.is_stopping() {
         let seen = owner.storage.manifest().sequence;
         match owner.compact_once(&limits).await {
@@ -156,7 +158,7 @@ pub async fn compact_in_background(owner: Rc<Owner>) {
                     (owner.tasks.is_stopping() || owner.storage.manifest().sequence != seen).then_some(())
                 });
                 // Checks the map again, whether something changed or the time passed.
-                let _ = driver::timeout(INTERVAL, change).await;
+                let _ = driver::timeout(interval, change).await;
             }
             Err(error @ CompactionError::NoRoom(_)) => {
                 owner.troubles.report(NO_ROOM, &error);
@@ -421,6 +423,7 @@ impl Job {
         // The layers of a gathered row are read one after the other, so that only one of their indexes has to be in memory.
         let rows = task.layers.chunk_by(|left, right| left.lsns == right.lsns);
         let merged = Merge::new(rows.map(|row| row.iter().flat_map(|layer| self.source.entries(*layer, task.keys))));
+        let merged = merged.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.lsn <= task.lsns.after));
         let with_images = merged.map(|entry| images.pass(entry?));
         for entry in Retain::new(with_images, self.source.horizon()) {
             let entry = entry?;

@@ -11,10 +11,12 @@ use std::{
 
 use identity::TlsFiles;
 use layers::{HashRange, ShardGeneration, ShardId};
-use member_files::{ConfigError, DurationText, LogFormat, SizeText, TlsConfig, check_ports, size};
+use member_files::{ConfigError, DurationText, LogFormat, SizeText, TlsConfig, check_ports, erasure_deadline, size};
 use pgtypes::{BranchId, ClusterId, LogId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, de};
+
+use crate::history::erasure_step;
 
 /// Number of places in the hash space, which is the largest `end`.
 const HASHES: u64 = 1 << 32;
@@ -154,7 +156,7 @@ impl Default for IngestConfig {
         let is_always_listing = cfg!(debug_assertions) && std::env::var_os("LAKEBASE_TEST_LENGTH_LISTS").is_some();
         Self {
             freeze_bytes: 64 << 20,
-            freeze_interval: Duration::from_secs(60),
+            freeze_interval: Duration::from_secs(60).min(erasure_step()),
             backlog_bytes_max: 4 << 30,
             layer_bytes_target: 128 << 20,
             length_lists_from_bytes: if is_always_listing { 0 } else { shard::LISTS_FROM_BYTES },
@@ -173,7 +175,7 @@ pub struct RetentionConfig {
     #[serde(deserialize_with = "history")]
     #[schemars(with = "DurationText")]
     pub history: Duration,
-    /// Bytes of WAL for which every position can be read, however old they are.
+    /// Bytes of WAL for which every position can be read, also beyond `history`, until they are 28 days old.
     #[serde(deserialize_with = "size")]
     #[schemars(with = "SizeText")]
     pub history_bytes: u64,
@@ -186,8 +188,9 @@ pub struct RetentionConfig {
 
 impl Default for RetentionConfig {
     fn default() -> Self {
+        let lease_period = Duration::from_secs(600).min(erasure_deadline());
         // Bytes alone would let one large wrong statement remove the moment before it.
-        Self { history: Duration::from_secs(86_400), history_bytes: 1 << 30, lease_period: Duration::from_secs(600) }
+        Self { history: Duration::from_secs(86_400), history_bytes: 1 << 30, lease_period }
     }
 }
 

@@ -1,4 +1,5 @@
-//! The history by time: finds the position from which `retention.history` keeps everything, and what the history costs.
+//! The history by time: finds the position from which `retention.history` keeps everything, the one before which
+//! `retention.history_bytes` keeps nothing, and what the history costs.
 //!
 //! Only the shard with hash 0 has the times of commits. Every other shard follows the horizon in that shard's newest manifest,
 //! which is never later than needed. Until a position is found, everything is kept; so nothing has to be stored.
@@ -11,9 +12,10 @@ use std::{
 };
 
 use layers::{LayerDescription, LayerFacts, LayerMap, LeaseRefused, Leases, Limits, collect};
+use member_files::erasure_deadline;
 use pgtypes::Lsn;
 use remote_storage::{BranchLists, ShardRange};
-use shardstore::{ShardMachine, Tending, Work};
+use shardstore::{ERASURE_STEPS, ShardMachine, Tending, Work};
 
 use crate::{
     config::Config,
@@ -26,6 +28,10 @@ use crate::{
 const SEARCHES: u32 = 64;
 const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(1);
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// The age at which WAL leaves the history although `history_bytes` covers it. In a database that is hardly written to, deleted
+/// data is so erased within a month.
+const AGE_BY_BYTES_MAX: Duration = Duration::from_hours(28 * 24);
 
 /// Least time between two updates of the figures, which follow the manifests.
 const FIGURES_PAUSE: Duration = Duration::from_secs(1);
@@ -53,10 +59,10 @@ impl History {
     pub fn new(config: &Config, machine: &ShardMachine) -> History {
         let retention = config.retention;
         let leases = Leases::new(driver::now(), retention.lease_period);
-        let mut tending = Tending::new(leases, retention.history_bytes, machine);
+        let mut tending = Tending::new(leases, retention.history_bytes, erasure_deadline(), machine);
         if !retention.history.is_zero() {
             // Everything stays until `keep_by_time` has found the position of the time.
-            tending.keep_from(Lsn::INVALID);
+            tending.keep_from(Lsn::INVALID, Lsn::INVALID);
         }
         History { tending: RefCell::new(tending), figures: Cell::default() }
     }
@@ -71,37 +77,54 @@ impl History {
         self.tending.borrow_mut().next_work(machine, limits, facts, driver::now())
     }
 
+    /// [`Tending::erased`].
+    pub fn erased(&self) -> Lsn {
+        self.tending.borrow().erased()
+    }
+
     pub fn figures(&self) -> HistoryFigures {
         self.figures.get()
     }
+}
+
+/// The longest pause of any work on which erasure waits: an hour.
+pub fn erasure_step() -> Duration {
+    erasure_deadline() / ERASURE_STEPS
 }
 
 /// Tells garbage collection how much history the time allows it to give up, until the process stops.
 pub async fn keep_by_time(owner: Rc<Owner>) {
     const TROUBLE: &str = "no history is given up, because its beginning cannot be found";
     let retention = owner.process.config.retention;
-    if retention.history.is_zero() {
-        return;
-    }
-    let pause = (retention.history / SEARCHES).clamp(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX);
-    // While `history_bytes` keeps everything anyway, an idle shard asks object storage nothing.
+    let pause_max = SEARCH_PAUSE_MAX.min(erasure_step());
+    let pause = (retention.history / SEARCHES).max(SEARCH_PAUSE_MIN).min(pause_max);
+    // While `history_bytes` keeps everything anyway, a shard seldom asks object storage.
     let has_excess = || owner.storage.durable().bytes_since(owner.horizon()) > retention.history_bytes;
-    while owner.tasks.until(has_excess).await {
-        let found = match owner.range().begin {
-            0 => position_before(&owner, retention.history).await.map_err(|fault| fault.to_string()),
-            _ => horizon_of_metadata(&owner).await,
-        };
-        match found {
-            Ok(lsn) => {
+    // An export or a new primary needs the layers first. Nothing is removed in the first lease period anyway.
+    driver::timeout(pause_max.min(retention.lease_period / 2), owner.tasks.until(has_excess)).await;
+    while !owner.tasks.is_stopping() {
+        match bounds_by_time(&owner).await {
+            Ok((kept_from, given_up_before)) => {
                 owner.troubles.solved(TROUBLE);
-                owner.history.tending.borrow_mut().keep_from(lsn);
+                owner.history.tending.borrow_mut().keep_from(kept_from, given_up_before);
             }
             Err(text) => owner.troubles.report(TROUBLE, &text),
         }
-        if !owner.tasks.pause(pause).await {
-            return;
-        }
+        owner.tasks.pause(pause).await;
+        driver::timeout(pause_max - pause, owner.tasks.until(has_excess)).await;
     }
+}
+
+/// The arguments of [`Tending::keep_from`].
+async fn bounds_by_time(owner: &Owner) -> Result<(Lsn, Lsn), String> {
+    let history = owner.process.config.retention.history;
+    let before = async |age| position_before(owner, age).await.map_err(|fault| fault.to_string());
+    Ok(match (owner.range().begin, history.is_zero()) {
+        (0, true) => (Lsn::MAX, before(AGE_BY_BYTES_MAX).await?),
+        (0, false) => (before(history).await?, before(AGE_BY_BYTES_MAX).await?),
+        (_, true) => (Lsn::MAX, horizon_of_metadata(owner).await?),
+        (_, false) => horizon_of_metadata(owner).await.map(|horizon| (horizon, horizon))?,
+    })
 }
 
 /// Updates the figures after each manifest, until the process stops.

@@ -169,6 +169,7 @@ impl Owner {
             driver: self.process.driver.as_str().to_owned(),
             pages_port: self.process.pages_port,
             horizon_lsn: state.map().horizon(),
+            erased_lsn: self.history.erased(),
             durable_lsn: self.storage.durable(),
             ingested_lsn: self.positions.ingested(),
             commit_lsn: self.positions.commit_lsn(),

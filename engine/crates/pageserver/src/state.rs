@@ -39,6 +39,7 @@ struct Kept {
 #[derive(Debug)]
 struct Seen {
     is_self_contained: bool,
+    oldest: Lsn,
     /// The sum of [`read_cost_bytes`], and the block that was counted last.
     read_cost: Cell<u64>,
     last_block: Cell<Option<u32>>,
@@ -82,7 +83,8 @@ impl IndexTable {
     pub fn insert(&mut self, layer: LayerId, index: Arc<Index>) {
         self.evict(layer);
         let (read_cost, last_block) = Default::default();
-        self.seen.entry(layer).or_insert(Seen { is_self_contained: index.is_self_contained(), read_cost, last_block });
+        let (is_self_contained, oldest) = (index.is_self_contained(), index.oldest());
+        self.seen.entry(layer).or_insert(Seen { is_self_contained, oldest, read_cost, last_block });
         let bytes = index.memory_bytes();
         self.bytes += bytes;
         let used = Cell::new(self.tick());
@@ -122,6 +124,7 @@ impl IndexTable {
         LayerFacts {
             self_contained,
             read_costs: costs.filter(|(_, cost)| *cost > 0).collect(),
+            oldest: self.seen.iter().map(|(layer, seen)| (*layer, seen.oldest)).collect(),
             ..LayerFacts::new(branch)
         }
     }

@@ -35,4 +35,4 @@ pub use durability::Durable;
 pub use machine::{Change, End, ShardMachine, Ticket};
 pub use map::{SHARDS_MAX, ShardMap, Span, Standing, Step, StepError};
 pub use planted::Bug;
-pub use work::{Tending, Work};
+pub use work::{ERASURE_STEPS, Tending, Work};

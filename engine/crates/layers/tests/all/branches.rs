@@ -8,6 +8,7 @@ use pgtypes::{BranchId, FrameSummary, Lsn, PgMajor, SystemId};
 use proptest::prelude::*;
 
 use crate::{
+    erasure::erase_and_check,
     heirs::{Shards, record},
     model::{KEYS, LIMITS, Model, Step, any_step, compact_all},
     soak::{amount, short_or},
@@ -168,6 +169,11 @@ proptest! {
                 branch.take(Step::Idle(10), 0);
                 flush(branch);
                 branch.shards.iter_mut().for_each(compact_all);
+            }
+            branch.check();
+            for shard in &mut branch.shards {
+                shard.collect(Lsn(branch.lsn.0 - 20));
+                erase_and_check(shard, &branch.model);
             }
             branch.check();
         }

@@ -9,6 +9,7 @@ use pgtypes::Lsn;
 use proptest::prelude::*;
 
 use crate::{
+    erasure::erase_and_check,
     model::{GATHERING, KEYS, LIMITS, Model, Step, any_step, compact_all},
     soak::{amount, short_or},
     support::{ORIGIN, Shard, key},
@@ -43,6 +44,7 @@ impl Shards {
             }
             Step::Compact => drop(shard.compact(&LIMITS)),
             Step::Gather => drop(shard.compact(&GATHERING)),
+            Step::Erase => drop(shard.erase()),
             Step::Read(cost) => shard.read_cost = cost,
             Step::Collect { behind } => drop(shard.collect(Lsn(self.lsn.0.saturating_sub(behind)))),
         }
@@ -227,6 +229,8 @@ proptest! {
         shards.check();
         for shard in &mut shards.shards {
             shard.freeze();
+            erase_and_check(shard, &shards.model);
+            shards.model.check(shard);
             compact_all(shard);
             shard.collect(shards.lsn);
             let named: BTreeSet<_> = shard.map.layers().map(|layer| layer.id).collect();

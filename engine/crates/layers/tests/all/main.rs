@@ -7,6 +7,7 @@ mod support;
 
 mod branches;
 mod compat;
+mod erasure;
 mod garbage;
 mod growth;
 mod heirs;

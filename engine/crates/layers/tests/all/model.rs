@@ -7,6 +7,7 @@ use pgtypes::Lsn;
 use proptest::prelude::*;
 
 use crate::{
+    erasure::erase_and_check,
     soak::{amount, short_or},
     support::{ORIGIN, Page, Shard, key, redo},
 };
@@ -26,6 +27,7 @@ pub enum Step {
     Freeze,
     Compact,
     Gather,
+    Erase,
     Read(u64),
     Collect { behind: u64 },
 }
@@ -44,7 +46,7 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         let value = (0..length).map(|at| byte.wrapping_mul(at as u8 | 1)).collect();
         Step::Put { key: if key < KEYS { key } else { 0 }, kind, value, lsn_step }
     });
-    prop_oneof![30 => put, 1 => (1..50u64).prop_map(Step::Idle), 6 => Just(Step::Freeze), 4 => Just(Step::Compact), 4 => Just(Step::Gather), 1 => (0..4000u64).prop_map(Step::Read), 1 => (0..60u64).prop_map(|behind| Step::Collect { behind })]
+    prop_oneof![30 => put, 1 => (1..50u64).prop_map(Step::Idle), 6 => Just(Step::Freeze), 4 => Just(Step::Compact), 4 => Just(Step::Gather), 3 => Just(Step::Erase), 1 => (0..4000u64).prop_map(Step::Read), 1 => (0..60u64).prop_map(|behind| Step::Collect { behind })]
 }
 
 #[derive(Default)]
@@ -113,6 +115,7 @@ proptest! {
                 Step::Freeze => shard.freeze(),
                 Step::Compact => drop(shard.compact(&LIMITS)),
                 Step::Gather => drop(shard.compact(&GATHERING)),
+                Step::Erase => drop(shard.erase()),
                 Step::Read(cost) => shard.read_cost = cost,
                 Step::Collect { behind } => drop(shard.collect(Lsn(lsn.0.saturating_sub(behind)))),
             }
@@ -122,5 +125,7 @@ proptest! {
         shard.collect(ORIGIN);
         model.check(&shard);
         check_bounds(&shard);
+        erase_and_check(&mut shard, &model);
+        model.check(&shard);
     }
 }

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use layers::{
-    Choice, Edit, Entry, FinishedLayer, HEADER_BYTES, HashRange, Index, Indexes, Key, LayerDescription, LayerError,
-    LayerFacts, LayerFile, LayerId, LayerIdentity, LayerMap, LayerOutput, LayerWriter, Limits, Manifest, Merge,
-    OpenLayer, PlanError, ReadPlan, Retain, ShardGeneration, ShardId, Split, SplitWriter, Striping, TRAILER_BYTES,
-    ValueKind, choose, collect, image_keys,
+    Choice, Edit, Entry, Erasure, ErasureStep, FinishedLayer, HEADER_BYTES, HashRange, Index, Indexes, Key,
+    LayerDescription, LayerError, LayerFacts, LayerFile, LayerId, LayerIdentity, LayerMap, LayerOutput, LayerWriter,
+    Limits, Manifest, Merge, OpenLayer, PlanError, ReadPlan, Retain, ShardGeneration, ShardId, Split, SplitWriter,
+    Striping, TRAILER_BYTES, ValueKind, choose, collect, image_keys,
 };
 use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgMajor, SystemId};
 use wal::{Fork, RelFileLocator};
+
+use crate::model::LIMITS;
 
 /// Position of an import, where the history of these tests begins.
 pub const ORIGIN: Lsn = Lsn(100);
@@ -249,16 +251,40 @@ impl Shard {
         })
     }
 
-    /// Does the next task of [`choose`]; returns `false` if there is none.
-    pub fn compact(&mut self, limits: &Limits) -> bool {
-        let first = self.next_identity();
+    pub fn facts(&self) -> LayerFacts {
         let self_contained = self.indexes.0.iter().filter(|(_, index)| index.is_self_contained());
         let self_contained = self_contained.map(|(layer, _)| *layer).collect();
         let read_costs = self.files.keys().map(|layer| (*layer, self.read_cost)).collect();
-        match choose(&self.map, limits, &LayerFacts { self_contained, read_costs, ..LayerFacts::new(self.branch) }) {
+        let oldest = self.indexes.0.iter().map(|(layer, index)| (*layer, index.oldest())).collect();
+        LayerFacts { self_contained, read_costs, oldest, ..LayerFacts::new(self.branch) }
+    }
+
+    /// Does the next task of [`choose`]; returns `false` if there is none.
+    pub fn compact(&mut self, limits: &Limits) -> bool {
+        self.carry_out(choose(&self.map, limits, &self.facts()))
+    }
+
+    /// Does the next step of an erasure up to the horizon, and removes what it hides; returns `false` if there is none.
+    pub fn erase(&mut self) -> bool {
+        self.collect(ORIGIN);
+        let erasure = Erasure { through: self.map.horizon(), of_inherited: true };
+        match erasure.next_step(&self.map, &LIMITS, &self.facts()) {
+            ErasureStep::Compact(choice) => drop(self.carry_out(choice)),
+            ErasureStep::Remove(edit) => self.replace(&edit),
+            ErasureStep::Done | ErasureStep::Blocked => return false,
+        }
+        self.collect(ORIGIN);
+        true
+    }
+
+    pub fn carry_out(&mut self, choice: Choice) -> bool {
+        let first = self.next_identity();
+        match choice {
             Choice::Nothing => return false,
             Choice::Merge(task) => {
-                assert!(task.layers.len() > 1 || task.layers[0].level == 0);
+                assert!(
+                    task.layers.len() > 1 || task.layers[0].level == 0 || task.layers[0].lsns.after < task.lsns.after
+                );
                 self.tasks[usize::from(task.layers[0].level)] += 1;
                 let split = Split {
                     keys: task.keys,
@@ -268,6 +294,7 @@ impl Shard {
                 };
                 let mut writer = SplitWriter::deltas(first, task.level, split, task.lsns);
                 let merge = Merge::new(task.layers.iter().map(|layer| self.entries(*layer)));
+                let merge = merge.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.lsn <= task.lsns.after));
                 let with_images = merge.map(|entry| {
                     let mut entry = entry?;
                     let due = task.images_due(&self.map, entry.key, &self.indexes).unwrap();

@@ -7,10 +7,7 @@
 use std::{rc::Rc, time::Duration};
 
 use super::Storage;
-use crate::{fault_point, owner::Owner};
-
-/// How often orphans are searched for. An earlier owner that does not know of its successor may still upload layers.
-const INTERVAL: Duration = Duration::from_secs(3600);
+use crate::{fault_point, history::erasure_step, owner::Owner};
 
 /// Pause before a removal that was put off is tried again.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -30,7 +27,8 @@ pub async fn remove_orphans(owner: Rc<Owner>) {
         }
         swept = swept.max(steady_version());
         owner.storage.sweep().await;
-        pause = INTERVAL;
+        // An earlier owner that does not know of its successor may still upload layers.
+        pause = erasure_step();
     }
 }
 

@@ -13,15 +13,15 @@ use crate::{
 };
 
 const SECOND: i64 = 1_000_000;
-const HOUR: i64 = 3600 * SECOND;
+pub const HOUR: i64 = 3600 * SECOND;
 /// 2000-01-01 UTC, in microseconds since 1970.
-const POSTGRES_EPOCH: i64 = 946_684_800 * SECOND;
+pub const POSTGRES_EPOCH: i64 = 946_684_800 * SECOND;
 
 /// End of each commit record, and its time in microseconds since 1970.
 type Commits = Vec<(Lsn, i64)>;
 
 /// The start of the present second, in microseconds since 1970.
-fn now() -> i64 {
+pub fn now() -> i64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() as i64 * SECOND
 }
 
@@ -211,4 +211,42 @@ fn history_by_time_outlasts_splits_and_replaced_servers() {
             && heirs.iter().all(|heir| cost(heir) > 0.0 && cost(heir) == heir.metric("history_bytes"))
     });
     assert!(heirs.iter().all(|heir| heir.status()["history_bytes"].as_u64() < heir.status()["layer_bytes"].as_u64()));
+}
+
+/// Regression: replaced pages stayed in the bucket for as long as little else was written, and a GiB of history never ended.
+#[test]
+fn idle_shards_erase_what_is_older_than_four_weeks() {
+    let mut world = World::new("erasure");
+    world.describe();
+    world.server.start();
+    let (mut commits, start) = (Commits::new(), now());
+    for _ in 0..3 {
+        world.write(0..BLOCKS);
+    }
+    commit(&mut world, &mut commits, [start - 29 * 24 * HOUR]);
+    world.write([1]);
+    commit(&mut world, &mut commits, [start - 27 * 24 * HOUR]);
+    world.freeze();
+    let parents = [world.take_server()];
+    let mut heirs = begin(&parents, 0, SHARD.0 + 1, 2);
+    for heir in &mut heirs {
+        with_history(heir, "1d");
+        heir.history_bytes = "1GiB".to_owned();
+        heir.environment.insert("LAKEBASE_TEST_ERASURE_SECONDS", "2".to_owned());
+    }
+    start_ready(&mut heirs);
+    switch(&heirs, 1);
+    finish(&heirs[0], 2);
+
+    let kept = Lsn(commits[0].0.0 - 8);
+    eventually("both shards to erase", || heirs.iter().all(|heir| heir.position("erased_lsn") == kept));
+
+    // Half of each page compresses.
+    let needed = u64::from(BLOCKS) * 4096;
+    eventually("the bucket to shrink", || {
+        let objects = parents.iter().chain(&heirs).flat_map(|server| server.objects_of("layers"));
+        objects.filter_map(|object| Some(object.metadata().ok()?.len())).sum::<u64>() < needed * 5 / 4
+    });
+    world.check_shards(&heirs, commits[0].0, 3);
+    assert_eq!(Ok(commits[0].0), position_at(&heirs[0], start - 28 * 24 * HOUR));
 }

@@ -1,16 +1,19 @@
 //! Finds the position that belongs to a time, for `lakebase export --at TIME`.
 
+use std::sync::LazyLock;
+
 use pgtypes::Lsn;
 use wal::{RecordSpec, rmgr};
 use wire::page::{FindLsn, PageMessage, ReaderRole};
 
 use crate::{
     harness::START,
+    history::{HOUR, POSTGRES_EPOCH, now},
     world::{World, some_blocks},
 };
 
-/// Time of the first commit, in microseconds since 2000.
-const BEGIN: i64 = 800_000_000_000_000;
+/// Time of the first commit, in microseconds since 2000: an hour ago, since older commits may leave the history.
+static BEGIN: LazyLock<i64> = LazyLock::new(|| now() - HOUR - POSTGRES_EPOCH);
 
 /// End of each commit record, and the time in it.
 type Ends = Vec<(Lsn, i64)>;
@@ -19,7 +22,7 @@ type Ends = Vec<(Lsn, i64)>;
 fn write_commits(world: &mut World, ends: &mut Ends, count: i64) {
     for _ in 0..count {
         let number = ends.len() as i64;
-        let time = BEGIN + number * 100_000 - if number % 10 == 9 { 250_000 } else { 0 };
+        let time = *BEGIN + number * 100_000 - if number % 10 == 9 { 250_000 } else { 0 };
         let payload = [&[255, 8][..], &time.to_le_bytes()].concat();
         world.writer.put(RecordSpec { rmgr: rmgr::XACT, info: 0, xid: 700 + number as u32, payload: &payload });
         ends.push((world.end(), time));

@@ -541,7 +541,8 @@ impl PageServer {
     /// Objects of the shard of this kind, sorted by name.
     pub fn objects_of(&self, kind: &str) -> Vec<PathBuf> {
         let directory = self.objects.join(format!("{}/shards/{:08x}/{kind}", log(), self.shard.0));
-        let mut found: Vec<_> = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+        let mut found: Vec<_> =
+            std::fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
         // A write stages its object as `name#digits`. That file is no object, and stays if the server is killed meanwhile.
         found.retain(|path| !path.file_name().unwrap().to_str().unwrap().contains('#'));
         found.sort();

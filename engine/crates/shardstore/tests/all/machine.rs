@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use layers::{LayerDescription, LayerFacts, LayerId, LayerKind, Leases, Limits, ShardGeneration, ShardId};
+use std::time::Duration;
+
+use layers::{
+    Choice, Edit, LayerDescription, LayerFacts, LayerId, LayerKind, Leases, Limits, ShardGeneration, ShardId,
+};
 use pgtypes::{FrameSummary, Instant, Lsn};
 use shardstore::{Answer, AttachError, Attaching, Change, End, Read, Request, ShardMachine, Step, Tending, Wait, Work};
 
@@ -18,6 +22,11 @@ fn flush(machine: &mut ShardMachine, through: Lsn) -> LayerDescription {
     let through = FrameSummary { record_end: through, ..manifest.through };
     machine.handle_change(Change::Flushed { layers: vec![new], through });
     new
+}
+
+/// With a first lease period of 10 s, and 2,400 s for erasure.
+fn new_tending(history_bytes: u64, machine: &ShardMachine) -> Tending {
+    Tending::new(Leases::new(Instant(0), Duration::from_secs(10)), history_bytes, Duration::from_secs(2400), machine)
 }
 
 #[test]
@@ -163,7 +172,7 @@ fn history_stays_during_a_change_and_for_a_lease_period_after_it() {
     let mut parent = store.start(whole());
     flush(&mut parent, Lsn(1000));
     store.run(&mut parent);
-    let mut tending = Tending::new(Leases::new(Instant(0), std::time::Duration::from_secs(10)), 100, &parent);
+    let mut tending = new_tending(100, &parent);
     let mut collects = |machine: &ShardMachine, second: u64| {
         let work = tending.next_work(machine, &Limits::DEFAULT, &LayerFacts::default(), Instant(second * SECOND));
         matches!(work, Work::Collect { horizon: Lsn(900), .. })
@@ -175,4 +184,53 @@ fn history_stays_during_a_change_and_for_a_lease_period_after_it() {
     store.step(&Step::Finish);
     parent.handle_map(store.maps[&FIRST].clone());
     assert!(!collects(&parent, 70) && !collects(&parent, 79) && collects(&parent, 80));
+}
+
+/// Flushes up to `through`, and does all work that is due at `second`. Returns the horizon, and how far the shard has erased.
+fn tend(store: &mut Store, owner: &mut ShardMachine, tending: &mut Tending, through: u64, second: u64) -> [u64; 2] {
+    if owner.manifest().through.record_end < Lsn(through) {
+        flush(owner, Lsn(through));
+    }
+    loop {
+        store.run(owner);
+        let (range, id) = (owner.manifest().range, owner.take_layer_ids(1));
+        let now = Instant(second * 1_000_000_000);
+        let (edit, horizon) = match tending.next_work(owner, &Limits::DEFAULT, &LayerFacts::default(), now) {
+            Work::Nothing => return [owner.manifest().horizon.0, tending.erased().0],
+            Work::Collect { edit, horizon } => (edit, horizon),
+            Work::Compact { choice, map } => {
+                let (made, removed) = match choice {
+                    Choice::Merge(task) => {
+                        (layer(id, LayerKind::Delta, range, task.lsns.after, task.lsns.through), task.layers)
+                    }
+                    Choice::Images { lsn, .. } => (layer(id, LayerKind::Image, range, lsn, lsn), Vec::new()),
+                    Choice::Nothing => unreachable!(),
+                };
+                // As large as not to call for an ordinary compaction.
+                let file_bytes = if made.kind == LayerKind::Image { 1 << 40 } else { 1 };
+                let made = LayerDescription { level: 1, file_bytes, ..made };
+                owner.handle_layer_written(made);
+                (Edit::replace(&removed, vec![made], &[]), map.horizon())
+            }
+        };
+        owner.handle_change(Change::Compacted { edit, horizon });
+    }
+}
+
+/// An idle shard's horizon moves by a few bytes at a time, and each pass writes whole tiles.
+#[test]
+fn horizon_follows_old_age_in_24_steps_of_the_deadline_and_erasure_in_two() {
+    let mut store = Store::new();
+    let mut owner = store.start(whole());
+    let mut tending = new_tending(1 << 30, &owner);
+    let mut at = |second, given_up_before| {
+        tending.keep_from(Lsn::MAX, Lsn(given_up_before));
+        tend(&mut store, &mut owner, &mut tending, 1000, second)
+    };
+    assert_eq!([100, 0], at(9, 500), "readers may not have renewed their leases yet");
+    assert_eq!([500, 500], at(10, 500));
+    assert_eq!([500, 500], at(109, 600));
+    assert_eq!([600, 500], at(110, 600));
+    assert_eq!([600, 500], at(1209, 600));
+    assert_eq!([600, 600], at(1210, 600));
 }

@@ -75,6 +75,8 @@ impl World {
     pub fn check_compaction(&self, server: &Server, choice: &Choice) {
         let (keys, lsn) = match choice {
             Choice::Nothing => return,
+            // A merge that writes no images reads only its own layers.
+            Choice::Merge(task) if task.chain_max == u32::MAX => return,
             Choice::Merge(task) => (task.keys, task.lsns.after),
             Choice::Images { keys, lsn } => (*keys, *lsn),
         };

@@ -317,7 +317,8 @@ impl Server {
     async fn compact(self: Rc<Self>) {
         let world = &self.world;
         let leases = Leases::new(Instant(world.tasks.now()), Duration::from_nanos(LEASE_PERIOD));
-        let mut tending = Tending::new(leases, world.plan.history_bytes, &self.machine());
+        let erasure_deadline = Duration::from_nanos(8 * LEASE_PERIOD);
+        let mut tending = Tending::new(leases, world.plan.history_bytes, erasure_deadline, &self.machine());
         if world.fault(if world.plan.trap == Trap::OvertakenSurveys { 60 } else { 15 }) {
             // A shard that is behind with compaction passes inherited layers on to its heirs.
             self.until_or(world.plan.healing - world.tasks.now(), ShardMachine::has_waiting_heirs).await;
