@@ -87,6 +87,8 @@ class ApiInMemory:
         """A kind of volume that no pod may have."""
         self.cpu_quota = ""
         """The most CPU that a new pod may request; empty for any."""
+        self.resizes_init_containers = True
+        """As Kubernetes does from 1.36 on."""
         self.hangs_up = False
         """Changes are made, but whoever asked for them does not hear of it."""
         self._watches: list[tuple[str, asyncio.Queue[Object]]] = []
@@ -215,6 +217,10 @@ class ApiInMemory:
             body = cast("Object", json.loads(await request.read()))
             if metadata(body)["resourceVersion"] != metadata(self.objects[path])["resourceVersion"]:
                 return web.json_response({"reason": "Conflict", "message": path}, status=409)
+            old, new = (cast("Object", it.get("spec") or {}).get("initContainers") for it in (self.objects[path], body))
+            if old != new and not self.resizes_init_containers:
+                text = "resources for non-sidecar init containers are immutable"
+                return web.json_response({"reason": "Invalid", "message": text}, status=422)
             return web.json_response(self.write(path, body))
         if request.method == "DELETE" and self._has_node(path):
             options = cast("Object", json.loads(await request.read() or "{}"))

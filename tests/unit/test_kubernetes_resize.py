@@ -2,15 +2,17 @@
 
 import asyncio
 import json
+from copy import deepcopy
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from typing import cast
+from typing import Any, cast
 
 import pytest
 
 from lakebase_operator import naming
 from lakebase_operator.plan.model import ObservedMember, ResizeMember, ResizeState, Result
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
+from lakebase_operator.resources.kubernetes.extensions import MERGER
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.operator_scene import LONG_AGO, SHOP, certified, scene
@@ -247,3 +249,25 @@ def test_pod_that_comes_back_with_its_earlier_memory_gets_no_buffers_for_the_dec
 
     assert specified(store)["limits"]["memory"] == "1Gi"
     assert not has_derived_buffers(store)
+
+
+@pytest.mark.parametrize("resizes_init_containers", [True, False])
+@pytest.mark.long
+def test_init_containers_shrink_with_the_compute(store: ApiInMemory, resizes_init_containers: bool) -> None:
+    """Regression: a compute with extensions gave its node nothing back. Kubernetes counts the largest container, also ended ones.
+
+    Before 1.36 it refuses the whole resize for them, and the compute must still get its size.
+    """
+    store.resizes_init_containers = resizes_init_containers
+    spec = cast("dict[str, list[Object]]", store.objects[POD]["spec"])
+    spec["initContainers"] = [{"name": it, "resources": deepcopy(specified(store))} for it in (MERGER, "foreign")]
+
+    def requested(resources: Object) -> list[str]:
+        assert state(seen(store, resources, resizes=True)) is ResizeState.PENDING
+        apply_on_node(store)
+        pod: Any = store.objects[POD]["spec"]
+        return [it["resources"]["requests"]["cpu"] for it in (*pod["containers"], *pod["initContainers"])]
+
+    assert requested(LARGE) == ["2", "500m", "500m"]
+    shrunk = "100m" if resizes_init_containers else "500m"
+    assert requested({**LARGE, "requests": {"cpu": "100m"}}) == ["100m", shrunk, "500m"]

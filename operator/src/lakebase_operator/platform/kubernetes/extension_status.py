@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import cast
 
 from lakebase_operator.platform.kubernetes.watch_cache import status_of
-from lakebase_operator.resources.kubernetes.extensions import COPIER, MERGER, images_of
+from lakebase_operator.resources.kubernetes.extensions import MERGER, images_of, init_container_names
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _State = Mapping[str, str]
@@ -53,6 +53,6 @@ def failure(pod: Object, which: str = "state") -> _State | None:
 def states(pod: Object, kind: str, which: str = "state") -> dict[str, _State]:
     """Returns the details of those containers that add extensions and are `waiting` or `terminated`, by their names."""
     listed = cast("list[Object]", status_of(pod).get("initContainerStatuses") or [])
-    ours = {COPIER, MERGER, *images_of(pod)} if listed else set[str]()
+    ours = init_container_names(pod) if listed else set[str]()
     found = {str(it["name"]): cast("dict[str, _State]", it.get(which) or {}) for it in listed if it["name"] in ours}
     return {name: state[kind] for name, state in found.items() if kind in state}

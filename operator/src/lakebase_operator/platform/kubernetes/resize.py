@@ -18,11 +18,12 @@ from lakebase_operator import naming
 from lakebase_operator.api.container import Quantities, Resources
 from lakebase_operator.api.quantities import parse_quantity
 from lakebase_operator.plan.model import ObservedResize, ResizeMember, ResizeState
-from lakebase_operator.platform.kubernetes.api import ApiFailed
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pod_status import container_of, process_of
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, conditions, labels, metadata
+from lakebase_operator.resources.kubernetes.extensions import init_container_names
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.overlay import compute_container, merged
 from lakebase_operator.resources.kubernetes.pod import resources
@@ -144,7 +145,7 @@ async def resize(writer: ObjectWriter, step: ResizeMember, declared: Template) -
     try:
         # A refused change that is taken back needs no request, which an old Kubernetes would refuse again.
         if not (_has(wanted, specified) and _has(specified, wanted)):
-            await api.replace(resized, "resize")
+            await _replace(api, resized, _with_smaller_init_containers(resized, declared))
     except ApiFailed as error:
         if not (error.is_refusal or error.status == HTTPStatus.NOT_FOUND):
             raise
@@ -180,6 +181,22 @@ def refusal_of(error: ApiFailed) -> str:
     if error.status == HTTPStatus.NOT_FOUND:
         return "this Kubernetes cannot resize pods: that needs version 1.33"
     return str(error)[:_MESSAGE_CHARACTERS] or f"the API server answered {error.status}"
+
+
+async def _replace(api: Api, resized: Object, whole: Object) -> None:
+    """Asks for `whole`, or else for the pod with unchanged init containers. Raises: ApiFailed.
+
+    The API server refuses a change of those before 1.36, and later if the pod's node does not declare that it can make one.
+    """
+    if whole != resized:
+        try:
+            await api.replace(whole, "resize")
+        except ApiFailed as error:
+            if not error.is_refusal:
+                raise
+        else:
+            return
+    await api.replace(resized, "resize")
 
 
 async def _write_note(writer: ObjectWriter, pod: Object, note: _Note) -> Object:
@@ -239,12 +256,26 @@ def _resized(pod: Object, before: _Note, declared: Template) -> Object:
     if _has(size, {("requests", name): value for (kind, name), value in size.items() if kind == "limits"}):
         # With all requests at their limits the pod could change its QoS class.
         size |= {key: least[key] for key in _scaled(declared)[:1]}
-    changed = {kind: {name: value for (of, name), value in size.items() if of == kind} for kind in _KINDS}
-    containers = [
-        {**each, "resources": changed} if each is container else each
-        for each in cast("list[Object]", spec["containers"])
-    ]
+    containers = [_sized(it, size) if it is container else it for it in cast("list[Object]", spec["containers"])]
     return {**pod, "spec": {**spec, "containers": containers}}
+
+
+def _with_smaller_init_containers(pod: Object, declared: Template) -> Object:
+    """Lowers the containers that have added extensions to the declared size. Node and quota count them even after their end."""
+    spec, most, ours = cast("Object", pod["spec"]), _declared_size(declared.resources), init_container_names(pod)
+
+    def lowered(container: Object) -> Object:
+        present = _size(container)
+        size = {key: min(value, most.get(key, value), key=parse_quantity) for key, value in present.items()}
+        return _sized(container, size) if container["name"] in ours and size != present else container
+
+    listed = cast("list[Object]", spec.get("initContainers") or [])
+    return {**pod, "spec": {**spec, "initContainers": [*map(lowered, listed)]}} if listed else pod
+
+
+def _sized(container: Object, size: _Size) -> Object:
+    changed = {kind: {name: value for (of, name), value in size.items() if of == kind} for kind in _KINDS}
+    return {**container, "resources": changed}
 
 
 def _scaled(declared: Template) -> list[tuple[str, str]]:

@@ -164,6 +164,11 @@ def images_of(pod: Object) -> dict[str, tuple[str, str]]:
     }
 
 
+def init_container_names(pod: Object) -> set[str]:
+    """Returns the names that the containers which add a pod's extensions can have."""
+    return {COPIER, MERGER, *images_of(pod)}
+
+
 def has_image_volumes(pod: Object) -> bool:
     """Whether a pod mounts the images of its extensions."""
     volumes = _entries(cast("Object", pod.get("spec") or {}), "volumes")
