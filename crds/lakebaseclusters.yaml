@@ -32,7 +32,7 @@ spec:
             properties:
               size:
                 description: 'Sets the members'' requests, limits and disks, one replica, and the shards, unless you write these fields.
-                  Unset: no requests and limits, and each field''s own default.'
+                  Unset: small requests, no limits, and each field''s own default.'
                 enum:
                 - small
                 - medium

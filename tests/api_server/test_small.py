@@ -1,13 +1,11 @@
 """One lakebase with `size: small`: its replica, its page server on the node's disk, and a pod that no node takes."""
 
 import json
-from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from lakebase_testing.kubernetes import Lakebase, wait_for
-from simulated_nodes.api_server import NotFound
 from simulated_nodes.direct_namespace import DirectNamespace
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.simulation import Simulation
@@ -70,34 +68,38 @@ def test_each_pod_of_its_page_server_gets_a_generation(small: Lakebase) -> None:
     assert [it.generation for it in small.settled().shards] == [before.generation + 1]
 
 
-def test_page_server_comes_back_if_no_node_takes_its_changed_pod(small: Lakebase, namespace: DirectNamespace) -> None:
-    """Regression: the database waited until the change was taken back."""
-    [name] = small.pods("pageserver")
+def test_page_server_serves_on_while_no_node_takes_its_changed_pod(small: Lakebase, namespace: DirectNamespace) -> None:
+    """Regression: it was stopped for such a pod. If it is lost meanwhile, it comes back with its former pod."""
+    before, trials = small.pods("pageserver"), ("pod", "app.kubernetes.io/component=trial")
+    [name] = before
     small.change(overlay={"pageServers": {"spec": {"schedulingGates": [{"name": "example.org/never"}]}}})
-    wait_for("the reason", lambda: "SchedulingGated" in small.condition("Degraded"), 60, lambda: str(small.status()))
 
+    def says(words: str) -> bool:
+        return words in small.condition("Degraded") and "'pageServers': '1/1'" in str(small.status()["members"])
+
+    wait_for("the reason", lambda: says("keeps its pod, since no node takes"), 60, lambda: str(small.status()))
     waits = {
         "type": "PodScheduled",
         "status": "False",
         "message": "no room",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     }
+    namespace.patch_status("pod", f"{name}-trial-anywhere", {"conditions": [waits]})
 
-    def is_back() -> bool:
-        # The operator may still replace the gated pod, for a new generation. So each gated pod is told that it has no room.
-        if any(it["spec"].get("schedulingGates") for it in namespace.listed("pod") if it["metadata"]["name"] == name):
-            with suppress(NotFound):
-                namespace.patch_status("pod", name, {"conditions": [waits]})
-        is_former = f"{name} has its former pod, since no node took the declared one: no room" in small.condition(
-            "Degraded"
-        )
-        return is_former and "'pageServers': '1/1'" in str(small.status()["members"])
+    former = f"{name} has its former pod, since no node took the declared one: no room"
+    wait_for(
+        "the trial is over", lambda: says(former) and not namespace.listed(*trials), 60, lambda: str(small.status())
+    )
+    assert small.pods("pageserver") == before
 
-    wait_for("the former pod answers", is_back, 60, lambda: str(small.status()))
+    namespace.kubectl("delete", "pod", name)
+    wait_for("the former pod answers", lambda: small.pods("pageserver") not in ({}, before) and says(former), 60)
     back = small.pods("pageserver")
-    small.change(overlay=None)
-    small.wait_ready()
-    assert small.pods("pageserver") == back
+
+    small.change(overlay=None, pageServers={"resources": {"requests": {"memory": "200Mi"}}})
+
+    small.wait_replaced("pageserver", back)
+    wait_for("the trial that has passed is over", lambda: not namespace.listed(*trials), 60)
 
 
 @pytest.mark.promise("The only primary serves on while no node takes its next pod")

@@ -453,7 +453,9 @@ def test_a_computes_certificate_has_every_name_of_the_services(tmp_path: Path, m
 
     asyncio.run(whole())
 
-    assert "requires-tls" in cast("dict[str, str]", store.objects[f"{SECRETS}/demo-ca"]["data"])
+    assert {"requires-tls", "default-requests"} <= {
+        *cast("dict[str, str]", store.objects[f"{SECRETS}/demo-ca"]["data"])
+    }
     data = cast("dict[str, str]", store.objects[f"{SECRETS}/{certificate('demo-1')}"]["data"])
     for name in ("tls.crt", "ca.crt"):
         (tmp_path / name).write_bytes(base64.b64decode(data[name]))

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import cast
 
 import pytest
 
@@ -138,3 +139,8 @@ def certified(store: ApiInMemory, member: str, owner: Owner = OWNER) -> None:
     notes = {naming.ANNOTATION_RENEW: str(1 << 40), naming.ANNOTATION_ISSUER: f"{digest('x', 'cluster.local')}."}
     secret = metadata(owner, name, member=member, annotations=notes)
     store.write(f"{SHOP}/secrets/{name}", {"kind": "Secret", "metadata": secret})
+
+
+def made_with_requests(store: ApiInMemory) -> None:
+    """Marks the authority as that of a lakebase whose members get default requests."""
+    cast("Object", store.objects[f"{SHOP}/secrets/demo-ca"]["data"])["default-requests"] = "eA=="

@@ -26,6 +26,7 @@ from lakebase_operator.addresses import IpFamily
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.pod_room import TRIAL
 from lakebase_operator.platform.kubernetes.watch_cache import SELECTOR, labels, metadata
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT
 from lakebase_operator.resources.kubernetes.meta import KINDS, Object
@@ -201,7 +202,7 @@ class Nodes:
             if not cast("Object", pod["spec"]).get("schedulingGates"):
                 await self._api.bind(pod)
         elif (job := _JOBS.get(labels(pod)[naming.LABEL_ROLE])) is not None:
-            job(cast("list[dict[str, list[str]]]", cast("Object", pod["spec"])["containers"])[0]["args"])
+            job(cast("list[dict[str, list[str]]]", cast("Object", pod["spec"])["containers"])[0].get("args", []))
             await self._report(pod, ended(pod, 0, datetime.now(UTC)))
         elif not await self._start(pod):
             # Retry later, as a kubelet does while a Secret is missing.
@@ -325,7 +326,7 @@ def _remove_objects(arguments: Sequence[str]) -> None:
     shutil.rmtree(_told(arguments)[1], ignore_errors=True)
 
 
-_JOBS = {IMPORT: _import, REMOVAL: _remove_objects}
+_JOBS: dict[str, Callable[[Sequence[str]], None]] = {IMPORT: _import, REMOVAL: _remove_objects, TRIAL: lambda _: None}
 """What the pods that run to completion do, by role."""
 
 

@@ -26,6 +26,7 @@ IDENTITY = Identity(cluster="c", branch="b")
 GIB = 1 << 30
 SHARD = ShardGrant(shard=3, begin=0, end=1 << 32, generation=1)
 """The only shard, after a split and a merge."""
+REQUESTS = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}}}
 
 
 def declare(store: ApiInMemory, identity: Identity | None) -> None:
@@ -42,7 +43,7 @@ def declare(store: ApiInMemory, identity: Identity | None) -> None:
     )
     server: Object = {
         "securityContext": {"runAsUser": 1_000_700_000},
-        "containers": [{"name": "beside", "image": "other"}, {"name": "pageserver", "image": "engine:7"}],
+        "containers": [{"name": "beside", "image": "other"}, {"name": "pageserver", "image": "engine:7", **REQUESTS}],
     }
     store.write(f"{SHOP}/pods/demo-ps-3", {"kind": "Pod", "metadata": {"name": "demo-ps-3"}, "spec": server})
 
@@ -80,12 +81,12 @@ def test_impossible_export_is_refused_before_a_pod_is_created(store: ApiInMemory
 
 def test_interrupted_export_leaves_no_pod(store: ApiInMemory, monkeypatch: pytest.MonkeyPatch) -> None:
     """A leftover pod would run for hours and block the next export."""
-    seen: list[tuple[str, object]] = []
+    seen: list[tuple[object, ...]] = []
 
     def interrupt(_: float) -> None:
         pod = cast("dict[str, dict[str, object]]", store.objects[f"{SHOP}/pods/demo-export"]["spec"])
         [container] = cast("list[dict[str, str]]", pod["containers"])
-        seen.append((container["image"], pod["securityContext"]["runAsUser"]))
+        seen.append((container["image"], pod["securityContext"]["runAsUser"], container["resources"]))
         raise KeyboardInterrupt
 
     declare(store, IDENTITY)
@@ -93,8 +94,8 @@ def test_interrupted_export_leaves_no_pod(store: ApiInMemory, monkeypatch: pytes
     with pytest.raises(KeyboardInterrupt):
         with_lakebase(export, "shop", "demo", claim="copy", size=GIB, at="")
 
-    # The export pod has the same image and user as the page server.
-    assert seen == [("engine:7", 1_000_700_000)]
+    # The export pod has the same image, user and requests as the page server.
+    assert seen == [("engine:7", 1_000_700_000, REQUESTS["resources"])]
     assert f"{SHOP}/pods/demo-export" not in store.objects
     assert f"{SHOP}/persistentvolumeclaims/copy" in store.objects
 

@@ -1,4 +1,4 @@
-"""A page server or a safekeeper whose changed pod no node takes gets its former one back. The API server is in memory."""
+"""A page server or a safekeeper whose changed pod no node takes keeps its former one, or gets it back. The API is in memory."""
 
 import asyncio
 from dataclasses import replace
@@ -7,8 +7,9 @@ from typing import Any, cast
 
 import pytest
 
+from lakebase_operator.api.quantities import parse_quantity
 from lakebase_operator.api.status import Identity, ShardGrant
-from lakebase_operator.plan.model import EnsureMember, ObservedMember, Result
+from lakebase_operator.plan.model import EnsureMember, ObservedMember, Outcome, Result
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import NODES
@@ -65,6 +66,41 @@ class Storage:
         changes: Object = {"metadata": {}, **({"status": {"conditions": [waits]}} if unplaced else placed)}
         self._operator.platform.parts.writer.objects.put(self._store.write(self._path, changes))
         return (await self._operator.observed()).members[manifest.name]
+
+    async def run(self) -> None:
+        """Replaces the pod with one whose container runs."""
+        await self.start()
+        container = {"name": self.manifest.role.value, "state": {"running": {"startedAt": LONG_AGO}}}
+        self.report(self._path, {"phase": "Running", "containerStatuses": [container]})
+
+    def report(self, path: str, status: Object) -> None:
+        """Sets the status of a pod."""
+        self._operator.platform.parts.writer.objects.put(self._store.write(path, {"metadata": {}, "status": status}))
+
+    async def restart(self, mark: str = "") -> Outcome:
+        """Carries out the step that the plan repeats until the member has stopped."""
+        member = (await self._operator.observed()).members[self.manifest.name]
+        manifest = replace(self.manifest, revision=self.manifest.revision + mark)
+        return await self._operator.outcome(EnsureMember(manifest, member.instance, restarts=True))
+
+    def schedule(self, trial: str, why_not: str = "", since: str = "") -> None:
+        """Gives a trial pod a node, or says why it has none."""
+        path = f"{self._path}-trial-{trial}"
+        if not why_not:
+            cast("Object", self._store.objects[path]["spec"])["nodeName"] = "worker"
+        waits = {"type": "PodScheduled", "status": "False", "message": why_not, "lastTransitionTime": since or None}
+        self.report(path, {"conditions": [waits] if why_not else []})
+
+    @property
+    def trials(self) -> dict[str, Any]:
+        """The specs of the member's trial pods, by the ends of their names."""
+        prefix, objects = f"{self._path}-trial-", self._store.objects
+        return {at.removeprefix(prefix): it["spec"] for at, it in objects.items() if at.startswith(prefix)}
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the member's pod is being deleted."""
+        return "deletionTimestamp" in cast("Object", self._store.objects[self._path]["metadata"])
 
     @property
     def requests(self) -> dict[str, str]:
@@ -176,5 +212,137 @@ def test_cache_that_no_node_has_the_disk_for_is_not_requested(store: ApiInMemory
             former = await member.start()
             assert (waiting.disk, bool(former.disk), bool(former.former_pod)) == ("", True, True)
             assert member.requests["ephemeral-storage"] == "256Mi"
+
+    asyncio.run(whole())
+
+
+@pytest.mark.parametrize("field", ["pageServers", "safekeepers"])
+@pytest.mark.long
+def test_running_member_is_not_stopped_for_a_pod_that_fits_nowhere(store: ApiInMemory, field: str) -> None:
+    """Regression: it was stopped first, and reads waited for two minutes until the former pod came back."""
+
+    async def whole() -> None:
+        async with scene(store) as operator:
+            member = Storage(store, operator, field)
+            member.declare(**SMALL)
+            await member.run()
+            member.declare(**HUGE)
+            await member.restart()
+            assert (member.is_stopped, [*member.trials]) == (False, ["here"])
+            member.schedule("here", FULL)
+            await member.restart()
+            here, anywhere = member.trials.values()
+            asked = [it["containers"][0]["resources"]["requests"]["memory"] for it in (here, anywhere)]
+            assert [*map(parse_quantity, asked)] == [899 << 30, 900 << 30]
+            assert ("'In', 'values': ['worker']" in str(here), "worker" in str(anywhere)) == (True, False)
+            assert ("persistentVolumeClaim" in str(anywhere)) == (field == "safekeepers")
+
+            member.schedule("anywhere", FULL)
+            assert f"keeps its pod, since no node takes the next one: {FULL}" in (await member.restart()).message
+            member.schedule("anywhere", FULL, LONG_AGO)
+            await member.restart()
+
+            kept = (await operator.observed()).members[member.manifest.name]
+            assert (kept.former_pod, member.is_stopped, member.trials) == (FULL, False, {})
+            await member.restart("+restart")
+            await operator.observed()
+            assert (member.is_stopped, [*member.trials]) == (False, ["here"])
+            member.declare(**SMALL)
+            await operator.observed()
+            assert (member.is_stopped, member.trials) == (False, {})
+
+    asyncio.run(whole())
+
+
+@pytest.mark.parametrize(
+    "verdicts",
+    [
+        pytest.param({"here": ""}, id="in place of the present pod"),
+        pytest.param({"here": FULL, "anywhere": ""}, id="on another node"),
+        pytest.param({"here": FULL, "anywhere": "3 node(s) had volume node affinity conflict"}, id="with a new volume"),
+    ],
+)
+def test_member_is_stopped_once_its_next_pod_fits(store: ApiInMemory, verdicts: dict[str, str]) -> None:
+    """The trial pods go first: they hold the room that the next pod needs."""
+
+    async def whole() -> None:
+        async with scene(store) as operator:
+            member = Storage(store, operator, "safekeepers")
+            await member.run()
+            member.declare(**HUGE)
+            for trial, why_not in verdicts.items():
+                await member.restart()
+                assert not member.is_stopped
+                member.schedule(trial, why_not, LONG_AGO)
+            assert (await member.restart()).result is Result.DONE
+            assert (member.is_stopped, member.trials) == (True, {})
+
+    asyncio.run(whole())
+
+
+def test_trial_pod_is_not_kept_away_by_the_pod_that_it_stands_in_for(store: ApiInMemory) -> None:
+    """With one member on each node, no trial would ever pass. Nor may a higher class preempt the members."""
+    term = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"team": "shop"}}}
+    apart = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
+    overlay = {"metadata": {"labels": {"team": "shop"}}, "spec": {"affinity": apart, "priorityClassName": "high"}}
+
+    async def whole() -> None:
+        async with scene(store) as operator:
+            member = Storage(store, operator, "safekeepers")
+            await member.run()
+            spec = cast("Object", operator.found["spec"]) | {"overlay": {"safekeepers": overlay}}
+            operator.found = {**operator.found, "spec": spec}
+            await member.restart()
+            trial = member.trials["here"]
+            [rule] = trial["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+            others = {"key": "lakebase.dev/member", "operator": "NotIn", "values": ["demo-sk-0"]}
+            assert (rule["labelSelector"]["matchExpressions"], trial.get("priorityClassName")) == ([others], None)
+            assert "team" not in str(store.objects[f"{SHOP}/pods/demo-sk-0-trial-here"]["metadata"])
+
+    asyncio.run(whole())
+
+
+def test_smaller_pod_needs_no_trial(store: ApiInMemory) -> None:
+    """It fits where the present one runs."""
+
+    async def whole() -> None:
+        async with scene(store) as operator:
+            member = Storage(store, operator, "pageServers")
+            member.declare(**HUGE)
+            await member.run()
+            member.declare(**SMALL)
+            await member.restart()
+            assert (member.is_stopped, member.trials) == (True, {})
+
+    asyncio.run(whole())
+
+
+@pytest.mark.parametrize(
+    ("reasons", "is_pulling"),
+    [
+        (["FailedAttachVolume", "Pulling"], True),
+        (["FailedMount"], False),
+        (["Pulling", "Pulled", "FailedMount"], False),
+    ],
+)
+def test_slow_pull_costs_no_page_server_its_volume(store: ApiInMemory, reasons: list[str], is_pulling: bool) -> None:
+    """Regression: before 1.36, a kubelet sets `PodReadyToStartContainers` only after the pull, as if a mount hung."""
+
+    async def whole() -> None:
+        async with scene(store) as operator:
+            member, path = (Storage(store, operator, "pageServers"), f"{SHOP}/pods/demo-ps-0")
+            await member.start()
+            on_node: Object = {"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "worker"}}}
+            operator.platform.parts.writer.objects.put(store.write(f"{SHOP}/persistentvolumeclaims/demo-ps-0", on_node))
+            about = {"uid": cast("Object", store.objects[path]["metadata"])["uid"]}
+            for second, reason in enumerate(reasons):
+                event = {"involvedObject": about, "reason": reason, "lastTimestamp": f"2026-01-01T12:00:0{second}Z"}
+                store.write(f"{SHOP}/events/{reason}", {"metadata": {}, **event})
+            condition = {"type": "PodReadyToStartContainers", "status": "False", "lastTransitionTime": LONG_AGO}
+            container = {"name": "pageserver", "state": {"waiting": {"reason": "ContainerCreating"}}}
+            member.report(path, {"phase": "Pending", "conditions": [condition], "containerStatuses": [container]})
+
+            found = (await operator.observed()).members["demo-ps-0"]
+            assert (bool(found.disk), "volumes" in found.start_problem) == (is_pulling, not is_pulling)
 
     asyncio.run(whole())

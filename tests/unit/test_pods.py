@@ -242,10 +242,7 @@ def test_pod_scheduled_to_a_dead_node_is_stranded(created: str, containers: list
 
 @pytest.mark.parametrize(("since", "expected"), [("2026-01-01T11:54:00Z", True), ("2026-01-01T11:56:00Z", False)])
 def test_a_pod_that_does_not_get_its_volume_says_so_and_is_stranded(since: str, expected: bool) -> None:
-    """Regression: the disk behind a volume was deleted, attaching it failed forever, and the status did not say why.
-
-    A slow image pull is not mistaken for this case, because images are pulled after volumes are mounted.
-    """
+    """Regression: the disk behind a volume was deleted, attaching it failed forever, and the status did not say why."""
     condition = {"type": "PodReadyToStartContainers", "status": "False", "lastTransitionTime": since}
     state = {"waiting": {"reason": "ContainerCreating"}}
     containers = [{"name": "pageserver", "state": state, "restartCount": 0}]

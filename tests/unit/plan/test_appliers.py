@@ -16,7 +16,7 @@ PLATFORM = Path(lakebase_operator.platform.__file__).parent
 BRANCHES = {
     "kubernetes/apply.py": 26,
     "kubernetes/apply_endpoints.py": 6,
-    "kubernetes/apply_members.py": 51,
+    "kubernetes/apply_members.py": 52,
     "kubernetes/apply_objects.py": 28,
     "local/apply.py": 28,
 }

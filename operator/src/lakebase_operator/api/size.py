@@ -15,8 +15,8 @@ _Fields = dict[str, object]
 
 
 class LakebaseSize(StrEnum):
-    """Sets the members' requests, limits and disks, one replica, and the shards, unless you write these fields. Unset: no
-    requests and limits, and each field's own default.
+    """Sets the members' requests, limits and disks, one replica, and the shards, unless you write these fields. Unset: small
+    requests, no limits, and each field's own default.
     """
 
     SMALL = "small"

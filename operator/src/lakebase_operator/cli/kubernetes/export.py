@@ -4,6 +4,8 @@ from time import monotonic, sleep
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.api.cluster import with_spec
+from lakebase_operator.api.container import Quantities
 from lakebase_operator.cli.kubernetes.kubectl import follow
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.requests import wake_storage
@@ -12,8 +14,10 @@ from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import owner_of
 from lakebase_operator.platform.kubernetes.pod_status import container_of, process_of
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
+from lakebase_operator.resources.kubernetes.default_requests import requesting
 from lakebase_operator.resources.kubernetes.export_pod import DIRECTORY, export_pod, new_claim
 from lakebase_operator.resources.kubernetes.meta import Object, owner_key
+from lakebase_operator.resources.kubernetes.overlay import named_container
 from lakebase_operator.resources.kubernetes.templates import Defaults
 from lakebase_operator.resources.site import Role
 from lakebase_operator.user_messages import CommandFailed
@@ -61,8 +65,13 @@ def _pod(lakebase: KubernetesTarget, claim: str, at: str) -> Object:
         raise CommandFailed(
             f"page server {server} has no pod, and the export must read from it: `{lakebase.command('status')}` says why"
         )
-    containers = cast("dict[str, list[dict[str, str]]]", pod["spec"])["containers"]
-    image = next(each["image"] for each in containers if each["name"] == Role.PAGE_SERVER.value)
+    container, servers = named_container(pod, Role.PAGE_SERVER), cluster.spec.page_servers
+    # The page server may have default requests, which a quota may demand of this pod, too.
+    requests = cast("dict[str, Object]", container.get("resources") or {}).get("requests") or {}
+    defaults = Quantities.model_validate({it: requests[it] for it in ("cpu", "memory") if it in requests})
+    servers = servers.model_copy(update={"resources": requesting(servers.resources, defaults)})
+    cluster = with_spec(cluster, cluster.spec.model_copy(update={"page_servers": servers}))
+    image = str(container["image"])
     # The copy runs as the same user as the page server: the chart or the cluster may have chosen another one than the default.
     user = cast("dict[str, dict[str, int]]", pod["spec"]).get("securityContext", {}).get("runAsUser")
     return export_pod(cluster, owner_of(found), status.identity, shards, Defaults(image, user=user), claim, at)

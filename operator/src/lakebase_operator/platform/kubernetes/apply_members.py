@@ -108,12 +108,12 @@ class MemberApplier:
         self._parts.unborn.discard(name)
 
     async def _stop_outdated(self, step: EnsureMember, declared: Template, live: Object) -> None:
-        """Stops a pod of another revision in the way that the step says."""
+        """Stops a pod of another revision in the way that the step says, if the next one can start."""
         await self._dry_run(step.manifest, declared, live)
         # Comparing the generation makes a late step harmless: another operator may have started a newer owner meanwhile.
         if step.abandons_generation is not None and step.abandons_generation == self._generation(step.manifest.name):
             await self._abandon(live)
-        else:
+        elif await self._parts.trials.permit_stop(step.manifest, declared, live):
             await self._writer.delete_pod(live)
 
     async def _start(self, step: EnsureMember, declared: Template, ended: Object | None, now: datetime) -> None:

@@ -49,7 +49,7 @@ RENEW_SECONDS = 240 * 86_400
 """Age at which a certificate is renewed."""
 OVERLAP_SECONDS = 370 * 86_400
 """For how long an authority is trusted after it issued its last certificate. Those are valid for a year."""
-_REQUIRES_TLS = "requires-tls"
+_REQUIRES_TLS, _DEFAULT_REQUESTS = "requires-tls", "default-requests"
 _ENTRIES = frozenset({"ca.crt", "ca.key", "cluster"})
 """The keys that identify an authority's Secret. Secrets of cert-manager and other PostgreSQL operators lack `cluster`."""
 _SPARE_SECONDS = 30 * 86_400
@@ -70,8 +70,8 @@ class Authority:
     """The authority of one lakebase.
 
     Keys of its Secret: `ca.crt` holds all trusted authorities, the issuing one first; `ca.key` is the issuing one's key; during a
-    rotation, `chain.crt` is the new authority as signed by the old one. `requires-tls` is kept here because this Secret
-    is created once, and outlives the status and the resource; the lakebases of earlier releases lack it.
+    rotation, `chain.crt` is the new authority as signed by the old one. `requires-tls` and `default-requests` are kept here
+    because this Secret is created once, and outlives the status and the resource; the lakebases of earlier releases lack them.
 
     The lakebase's Branches use it, too, and name themselves as `branch`. They never create, replace or renew it.
     """
@@ -105,6 +105,10 @@ class Authority:
     def requires_tls(self) -> bool:
         """Whether the lakebase and its branches reject clients without TLS."""
         return _REQUIRES_TLS in self._content
+
+    def has_default_requests(self) -> bool:
+        """Whether members request CPU and memory unless told otherwise. True for a lakebase that is yet to get its authority."""
+        return _DEFAULT_REQUESTS in self._content if self._content else not self.copy
 
     def credentials(self) -> Credentials | None:
         """Returns the operator's own certificate, None where there is none yet."""
@@ -180,7 +184,8 @@ class Authority:
             if self._foreign_secret is not None:
                 raise name_taken(self._foreign_secret, self._owner)
             if not self._content:
-                await self._adopt(await self._put(await self._make(cluster) | {_REQUIRES_TLS: "true"}, kept=kept))
+                marks = dict.fromkeys((_REQUIRES_TLS, _DEFAULT_REQUESTS), "true")
+                await self._adopt(await self._put(await self._make(cluster) | marks, kept=kept))
                 await self._signer.refresh(self._declared, self._directory / f"{OPERATOR}.pem")
             elif known is None:
                 # The Secret was deleted. Recreate it from memory: the members trust only this authority.

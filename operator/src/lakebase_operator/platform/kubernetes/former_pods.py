@@ -1,7 +1,7 @@
-"""Brings a page server or a safekeeper back with its former pod if no node takes the changed one.
+"""Leaves page servers or safekeepers their former pod if no node takes the changed one.
 
-Computes try a changed pod beside the primary (`plan/core/room_trial.py`). These roles cannot: the new pod needs the volume, and
-often the room, of the old one. The planner replaces the waiting pod; this module says which pod the role gets from then on.
+Usually a trial shows that while the member runs (`storage_trials.py`). But the member may have stopped for another reason, or its
+room may be gone after the trial. The planner then replaces the waiting pod. This module says which pod the role gets next.
 """
 
 from collections.abc import Mapping
@@ -57,8 +57,8 @@ class FormerPods:
         attempt = _Attempt(change, _mark(notes.get(naming.ANNOTATION_REVISION, "")), why if noted == change else "")
         if declared.is_noted_as(made_from):
             gives_way = bool(waits) and self._former(role, declared, waits).digest != declared.digest
-            made_at = "" if self._repeated.get(role) == change else str(metadata(pod)["creationTimestamp"])
-            self._failed |= {role: replace(attempt, why=waits, made_at=made_at)} if gives_way else {}
+            if gives_way:
+                self._fail(role, replace(attempt, why=waits), pod)
             return "", gives_way
         if attempt.why and waits:
             self._failed[role] = replace(attempt, why="")
@@ -69,8 +69,16 @@ class FormerPods:
         # A pod that differs in more, such as its image, restarts as usual, and then has the former template.
         return why if why and self._former(role, declared, why).is_noted_as(made_from) else "", False
 
+    def give_up(self, manifest: Manifest, declared: Template, trial: Object, why: str) -> None:
+        """Notes that no node has taken a trial pod."""
+        self._fail(manifest.role, _Attempt(_change(declared), _mark(manifest.revision), why), trial)
+
+    def changes_overlay(self, role: Role, used: Template) -> bool:
+        """Whether a template has another overlay than the last one for which all members of the role had a node."""
+        return self._accepted.get(role, used).overlay != used.overlay
+
     def try_new_node(self, role: Role, declared: Template, nodes: Nodes, now: datetime) -> None:
-        """Gives the declared pod another turn if a node has joined too late for it. Call it for a former pod that runs."""
+        """Gives the declared pod another turn if a node has joined too late for it. Call it for a pod that has a node."""
         failed = self._failed.get(role)
         if failed is None or not failed.made_at or since(failed.made_at, now) > _LATE_NODE_SECONDS:
             return
@@ -93,6 +101,10 @@ class FormerPods:
         return merged(
             document, {"metadata": {"annotations": {naming.ANNOTATION_UNPLACED: f"{_change(declared)} {why}"}}}
         )
+
+    def _fail(self, role: Role, attempt: _Attempt, waiting: Object) -> None:
+        made_at = "" if self._repeated.get(role) == attempt.change else str(metadata(waiting)["creationTimestamp"])
+        self._failed[role] = replace(attempt, made_at=made_at)
 
     def _why(self, role: Role, declared: Template, mark: str) -> str:
         failed = self._failed.get(role)

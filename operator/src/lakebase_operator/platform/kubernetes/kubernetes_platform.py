@@ -6,7 +6,7 @@ import time
 from dataclasses import replace
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import Declared, LakebaseCluster
+from lakebase_operator.api.cluster import Declared, LakebaseCluster, with_spec
 from lakebase_operator.api.maintenance import Held
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Observed, ObservedFleet, Outcome, Step
@@ -35,6 +35,7 @@ from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.spec_defaults import SpecDefaults
 from lakebase_operator.platform.kubernetes.turns import Turns
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata, version
+from lakebase_operator.resources.kubernetes.default_requests import with_default_requests
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.site import Role
 
@@ -109,6 +110,9 @@ class KubernetesPlatform:
             found = self.found
         if isinstance(declared, AcceptedBranch):
             host = self._family.host(declared.declared(found, stored_status(found)))
+        await self.observer.load_authority(cluster)
+        if self.parts.authority.has_default_requests():
+            self._previous.add_default_requests()
         owner, pods = self.parts.writer.owner, self.parts.settings.pods
         own_pods = self._objects.of("Pod", owner.namespace, owner.key)
         fleet = self._images.observe(cluster.spec, pods, found, host and host.status, own_pods)
@@ -117,13 +121,19 @@ class KubernetesPlatform:
             status = stored_status(found) if host is None else host.status
             fleet = self._fleet(cluster, status, fleet)
         self._held = held_values(cluster.spec, status, fleet)
+        cluster = self._in_force(cluster, self._held)
         if self._held is not None:
-            cluster, pods = in_force(cluster, self._held), replace(pods, engine_image=self._held.engine_image)
+            pods = replace(pods, engine_image=self._held.engine_image)
             if self._held.spec is not None and not self._images.are_only_used:
                 images = self._held.spec.extension_images
         pods = replace(pods, extensions=tuple(sorted(images.items())))
         self.parts.pods = self.parts.jobs.defaults = self._previous.defaults = pods
         observed = await self.observer.observe(found, cluster, host, self._family.declared())
+        if not cluster.spec.paused:
+            # The next observation tries again.
+            with contextlib.suppress(ApiFailed, TimeoutError):
+                async with asyncio.timeout(_LET_IN_SECONDS):
+                    await self.parts.trials.clear(lambda role: self.parts.template(cluster.spec, role))
         self.parts.for_branches.keep_only(observed.members)
         roles = (member.role for member in observed.members.values())
         return replace(
@@ -135,6 +145,12 @@ class KubernetesPlatform:
             previous_spec=self._previous.update(cluster.spec, declared.accepted_spec, roles),
         )
 
+    def _in_force(self, cluster: Declared, held: Held | None) -> Declared:
+        """Returns the manifest that pods are made from."""
+        cluster = in_force(cluster, held)
+        has_defaults = self.parts.authority.has_default_requests()
+        return with_spec(cluster, with_default_requests(cluster.spec)) if has_defaults else cluster
+
     def _fleet(self, cluster: Declared, status: ClusterStatus | None, extensions: ObservedFleet) -> ObservedFleet:
         """status: that of the lakebase, also for a branch; extensions: has only the images of these."""
         owner, pods, turns = self.parts.writer.owner, self.parts.settings.pods, self._turns
@@ -145,7 +161,7 @@ class KubernetesPlatform:
         is_current = images in ((pods.engine_image, None), (pods.engine_image, cluster.spec.postgres.image))
         if state is not None and state.held == held and is_current:
             return fleet
-        spec = in_force(cluster, held).spec
+        spec = self._in_force(cluster, held).spec
         pods = replace(pods, extensions=tuple(sorted(fleet.used_extension_images.items())))
         engine, postgres = running_images(self._objects, owner, spec, pods, self._api.now())
         return replace(
@@ -162,7 +178,7 @@ class KubernetesPlatform:
 
     async def apply(self, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step."""
-        return await self._applier.apply(self.found, in_force(cluster, self._held), step)
+        return await self._applier.apply(self.found, self._in_force(cluster, self._held), step)
 
     async def report_mistake(self) -> None:
         """Writes into the status that the manifest is invalid, when no round can be planned."""

@@ -5,6 +5,8 @@ is asked directly.
 """
 
 import time
+from collections.abc import Generator
+from contextlib import contextmanager
 from dataclasses import replace
 from datetime import datetime
 from typing import cast
@@ -21,6 +23,7 @@ from lakebase_operator.platform.kubernetes.copied_namespace import is_stray
 from lakebase_operator.platform.kubernetes.custom_resources import read_request, read_status
 from lakebase_operator.platform.kubernetes.evictions import Evictions
 from lakebase_operator.platform.kubernetes.extension_images import lacks_extensions
+from lakebase_operator.platform.kubernetes.image_pulls import ImagePulls
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.observe_endpoints import read_endpoints
@@ -84,6 +87,7 @@ class Observer:
         self._nodes = nodes
         self.clocks = NodeClocks()
         self._evictions = Evictions(self._api, self._owner.namespace)
+        self._pulls = ImagePulls(self._api, self._owner.namespace)
         owner, settings = self._owner, parts.settings
         wanted = policies(owner, settings.namespace) if settings.has_network_policies else []
         self._policies = [hashed(policy) for policy in wanted]
@@ -94,6 +98,11 @@ class Observer:
         self._is_owned = False
         # The last node of each safekeeper that is stopped, in the current observation.
         self._asleep: dict[str, str | None] = {}
+
+    async def load_authority(self, cluster: Declared) -> None:
+        """Precedes each observation. Raises: StatusUnreadable."""
+        with _reading():
+            await self._parts.authority.load(cluster.spec.certificate_authority, self._parts.branch)
 
     async def observe(
         self, found: Object, cluster: Declared, host: Host | None, declared: tuple[DeclaredBranch, ...] | None
@@ -108,11 +117,8 @@ class Observer:
         self._budget = hashed(safekeeper_budget(self._owner, cluster.spec.safekeepers.count, status))
         stopped = status.safekeepers if status is not None and status.is_without_safekeepers else ()
         self._asleep = {grant.name: grant.slept_on for grant in stopped}
-        try:
-            await self._parts.authority.load(cluster.spec.certificate_authority, self._parts.branch)
+        with _reading():
             members = await self._members(cluster)
-        except (ApiFailed, ProgramFailed) as error:
-            raise StatusUnreadable(f"the lakebase's objects cannot be read: {error}") from error
         roles = {name: member.role for name, member in members.items()}
         family, hint = self._parts.settings.ip_family, self._parts.authority.cluster()
         site = PodSite(
@@ -174,6 +180,7 @@ class Observer:
             # Even if its creation got no answer, the pod exists: only its exit can prove that the compute is not running.
             self._parts.unborn.discard(name)
             self._parts.image_volumes.observe(pod, now)
+            pod = await self._pulls.corrected(pod, now)
         files = own(self._objects, self._owner, "ConfigMap", name)
         declared = self._parts.template(cluster.spec, role)
         is_on_node = role is Role.PAGE_SERVER and (declared.is_on_node if pod is None else not has_claim(pod))
@@ -186,7 +193,7 @@ class Observer:
             process = await self._evictions.explained(process)
         former_pod, gives_way = "", False
         if role in CLAIM_ROLES and pod is not None:
-            if node_of(pod) and naming.ANNOTATION_UNPLACED in annotations(pod):
+            if node_of(pod):
                 self._parts.former_pods.try_new_node(role, declared, self._nodes, now)
             former_pod, gives_way = self._parts.former_pods.observe(role, pod, declared, now)
         disk = process.uid if role is Role.COMPUTE and process is not None and process.running else ""
@@ -320,6 +327,14 @@ class Observer:
         return await read_description(
             self._parts.settings.lakebase, storage.url, identity, variables, is_known=is_known, branch=branch
         )
+
+
+@contextmanager
+def _reading() -> Generator[None]:
+    try:
+        yield
+    except (ApiFailed, ProgramFailed) as error:
+        raise StatusUnreadable(f"the lakebase's objects cannot be read: {error}") from error
 
 
 def _has_other_image(pod: Object, declared: Template, now: datetime) -> bool:

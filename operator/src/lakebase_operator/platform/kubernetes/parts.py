@@ -19,6 +19,7 @@ from lakebase_operator.platform.kubernetes.pod_requests import Requests
 from lakebase_operator.platform.kubernetes.pod_status import target_of
 from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.storage_trials import StorageTrials
 from lakebase_operator.platform.kubernetes.tenancy import Tenancy
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.postgres.conninfo import make_conninfo
@@ -48,6 +49,7 @@ class Parts:
         self._templates: dict[Role, Template] = {}
         self.accepted = accepted
         self.former_pods = FormerPods(accepted)
+        self.trials = StorageTrials(writer, self.former_pods)
         self.image_volumes: ImageVolumes = (
             host.image_volumes if host else ImageVolumes(are_enabled=settings.has_image_volumes)
         )

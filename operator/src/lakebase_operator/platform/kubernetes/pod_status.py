@@ -43,7 +43,7 @@ _STARTING_SECONDS = 15.0
 _NO_PROGRESS_SECONDS = 300.0
 """A live node reports on a container much sooner, even while it pulls the image. No volume takes this long to provision."""
 PREPARED = "PodReadyToStartContainers"
-"""The pod condition that says that volumes and network are ready. Images are pulled after that."""
+"""The pod condition that says that volumes and network are ready. Older kubelets set it late: see `image_pulls.py`."""
 _NODE_OF_VOLUME = "volume.kubernetes.io/selected-node"
 """Set on a claim whose volume was provisioned on its first pod's node. Without it, a new volume would be no better placed."""
 _REFUSED_SECONDS = 10.0
@@ -226,7 +226,7 @@ def is_stranded(pod: Object, claim: Object, now: datetime) -> bool:
         return False
     if not container_of(pod) and since(str(metadata(pod)["creationTimestamp"]), now) > _NO_PROGRESS_SECONDS:
         return True
-    if _lacks(pod, PREPARED, _NO_PROGRESS_SECONDS, now):
+    if is_unprepared(pod, now):
         return True
     # `PodScheduled` stays false, with its old time, while the volume is made on the node that the scheduler has found at last.
     created = [datetime.fromisoformat(str(metadata(it).get("creationTimestamp", NEVER))) for it in (claim, pod)]
@@ -237,6 +237,11 @@ def is_stranded(pod: Object, claim: Object, now: datetime) -> bool:
     return _lacks(pod, "PodScheduled", _NEW_NODE_SECONDS if is_full else _STRANDED_SECONDS, now)
 
 
+def is_unprepared(pod: Object, now: datetime) -> bool:
+    """Returns whether a pod's node has failed for minutes to report its volumes and its network as ready."""
+    return _lacks(pod, PREPARED, _NO_PROGRESS_SECONDS, now)
+
+
 def why_unscheduled(pod: Object, seconds: float, now: datetime) -> str:
     """Returns the scheduler's message if the pod has been without a node for longer than this; otherwise empty."""
     return conditions(pod)["PodScheduled"].get("message", "") if _lacks(pod, "PodScheduled", seconds, now) else ""
@@ -245,7 +250,12 @@ def why_unscheduled(pod: Object, seconds: float, now: datetime) -> str:
 def why_no_node_fits(pod: Object, now: datetime) -> str:
     """Returns the scheduler's message if a pod has waited for a new node in vain, unless only its volume is in the way."""
     why = why_unscheduled(pod, _NEW_NODE_SECONDS, now)
-    return "" if _NAMES_VOLUME.search(why) and not _IS_FULL.search(why) else why[:_MESSAGE_CHARACTERS]
+    return "" if lacks_only_volume(why) else why[:_MESSAGE_CHARACTERS]
+
+
+def lacks_only_volume(why: str) -> bool:
+    """Returns whether, by the scheduler's message, some node would take the pod with another volume."""
+    return bool(_NAMES_VOLUME.search(why)) and not _IS_FULL.search(why)
 
 
 def waits_for_dead_node(pod: Object, claim: Object, is_down: Callable[[str], bool], now: datetime) -> bool:
@@ -306,7 +316,7 @@ def _trouble(pod: Object, waiting: Mapping[str, str], now: datetime) -> str:
         return f"{waiting['reason']}: {waiting.get('message', '')}"[:_MESSAGE_CHARACTERS]
     if (condition := conditions(pod).get("PodScheduled", {})).get("status") == "False":
         return f"{condition.get('reason', '')}: {condition.get('message', '')}"[:_MESSAGE_CHARACTERS]
-    if waiting and _lacks(pod, PREPARED, _NO_PROGRESS_SECONDS, now):
+    if waiting and is_unprepared(pod, now):
         describe = f"kubectl describe pod {metadata(pod)['name']} -n {metadata(pod)['namespace']}"
         return f"its node does not get its volumes or its network ready: `{describe}` says why"
     return ""

@@ -6,12 +6,14 @@ So does a page server or a safekeeper whose declared pod no node takes (`former_
 
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import replace
 
 from lakebase_operator.api.branch import hosted
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.custom_resources import read_branch, read_manifest, read_status
+from lakebase_operator.resources.kubernetes.default_requests import with_default_requests
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import template
 from lakebase_operator.resources.kubernetes.templates import Defaults, Template
@@ -33,6 +35,8 @@ class PreviousSpec:
         """For each role, the last template that the API server accepted. The observer enters what it sees in pods: for
         page servers and safekeepers, once all of them have a node.
         """
+        # The spec that `templates` began with, until `add_default_requests`.
+        self._restored: ClusterSpec | None = None
         # Without a usable status there is nothing to go back to. The rounds report an unreadable one.
         with suppress(StatusUnreadable, ManifestError):
             spec = _last_spec(found)
@@ -41,11 +45,18 @@ class PreviousSpec:
                 cluster = read_manifest({**base, "spec": _last_spec(base) or base["spec"]}, is_accepted=True)
                 if host is not None:
                     cluster = hosted(read_branch({**found, "spec": spec}, is_accepted=True), cluster.spec)
-                self._spec = spec
+                self._spec, self._restored = spec, cluster.spec
                 self.templates = {role: template(cluster.spec, role, defaults) for role in Role}
                 if stream_store(cluster.spec) is None:
                     # No shipper has run with that spec, and its template has the keys of the lakebase's own store.
                     del self.templates[Role.SHIPPER]
+
+    def add_default_requests(self) -> None:
+        """Completes the templates of the previous operator's spec, once the lakebase is known to have such requests."""
+        if self._restored is not None:
+            spec, self._restored = with_default_requests(self._restored), None
+            for role, known in self.templates.items():
+                self.templates[role] = replace(known, resources=template(spec, role, self.defaults).resources)
 
     def update(self, declared: ClusterSpec, as_written: Object | None, roles: Iterable[Role]) -> Object | None:
         """Returns the spec to keep in the status; None once each role has had a pod of the declared spec.

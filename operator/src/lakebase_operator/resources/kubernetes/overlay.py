@@ -58,11 +58,16 @@ def priority_class(pod: Mapping[str, object]) -> str:
 
 def compute_container(pod: Mapping[str, object]) -> Object:
     """Returns the compute's container in a pod or in an overlay, which may be malformed; empty if there is none."""
+    return named_container(pod, Role.COMPUTE)
+
+
+def named_container(pod: Mapping[str, object], name: str) -> Object:
+    """Like `compute_container`, for any container."""
     spec = pod.get("spec")
     listed = cast("Object", spec).get("containers") if isinstance(spec, dict) else None
     entries = cast("list[object]", listed) if isinstance(listed, list) else []
     containers = [cast("Object", each) for each in entries if isinstance(each, dict)]
-    return next((each for each in containers if each.get("name") == Role.COMPUTE), Object())
+    return next((each for each in containers if each.get("name") == name), Object())
 
 
 def _merged(base: object, patch: object) -> object:

@@ -25,7 +25,7 @@ LAKEHOUSE_IMAGE = "lakebase/lakehouse:dev"
 NO_REGISTRY = "none"
 """As the chart's `images.extensions`: declaring an extension pulls no image."""
 
-_PROXY_RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory": "64Mi"}})
+PROXY_RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory": "64Mi"}})
 """Without requests, a proxy would be the first pod that a busy node starves or evicts."""
 _PROXY_VOLUME = Volume.model_validate({"size": "64Mi"})
 """In memory: the sockets and generated files of a pooler or a proxy."""
@@ -153,7 +153,7 @@ def pooler(spec: ClusterSpec, defaults: Defaults) -> Template:
 
 def proxy(spec: ClusterSpec, defaults: Defaults) -> Template:
     """Returns the template of the proxy."""
-    return _proxy_template("", _PROXY_RESOURCES, spec.overlay.door, defaults)
+    return _proxy_template("", PROXY_RESOURCES, spec.overlay.door, defaults)
 
 
 def mirror(spec: ClusterSpec, defaults: Defaults) -> Template:
