@@ -340,6 +340,27 @@ def test_changed_parameter_stores_no_wrong_value(pooler: str, migrator: Connecti
     assert value(migrator, "select array_agg(n) from typed") == [7]
 
 
+@pytest.mark.promise("A changed column type never makes a pooled prepared statement store or return a wrong value")
+@pytest.mark.parametrize("others", [0, 1100], ids=["known", "forgotten"])
+def test_binary_value_of_an_unasked_type_is_not_misread(pooler: str, migrator: Connection, others: int) -> None:
+    """Regression: a binary 7 was stored as 1e-44. Text, and values of declared types, must go on working at any length."""
+    migrator.execute("alter table typed add note bytea")
+    statement, seven = b"insert into typed values ($1, $2)", struct.pack("!i", 7)
+    with connect(pooler) as old:
+        old.pgconn.prepare(b"first", statement, [0, psycopg.postgres.types["bytea"].oid])
+        with old.transaction():
+            for number in range(others):
+                old.pgconn.prepare(b"s%d" % number, b"select %d" % number)
+        migrator.execute("alter table typed alter n type real")
+
+        for length in () if others else (1, 1500, 3000, 6000, 100_000):
+            assert not old.pgconn.exec_prepared(b"first", [b"7", bytes(length)], [0, 1]).error_message, length
+        old.pgconn.exec_prepared(b"first", [seven, b""], [1, 1])
+
+        assert (b"the pooler no longer knows" if others else TYPES_CHANGED) in old.pgconn.error_message
+    assert value(migrator, "select array_agg(distinct n) from typed") == [7]
+
+
 def test_last_512_statements_are_checked(pooler: str, migrator: Connection) -> None:
     """Both generations fill up, and the migration takes them out of the session."""
     with connect(pooler) as old:

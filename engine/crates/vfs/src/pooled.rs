@@ -106,7 +106,12 @@ impl Session {
     /// Looks at a message about a prepared statement, and ends a client that may go by types that no longer hold. An error
     /// would not do: once the client had prepared the statement anew, an older copy could not be told from the new one.
     fn handle_statement(&mut self, kind: u8) {
-        if self.statements.uses_forgotten_types(kind) {
+        let postgres = self.postgres;
+        let bound = || postgres.bound();
+        // Only a `Bind` needs the text, whose length takes time to find.
+        let text =
+            if kind == b'2' && self.statements.has_doubts() { postgres.with_query(<[u8]>::to_vec) } else { Vec::new() };
+        if self.statements.uses_forgotten_types(kind, &text, bound) {
             self.postgres.refuse(
                 NOT_SUPPORTED,
                 "the pooler no longer knows the types of this prepared statement, because the connection has used more than 512 \
@@ -125,7 +130,12 @@ impl Session {
             b'D' => {}
             _ => return,
         }
-        if self.statements.is_in_doubt && (self.statements.has_asked() || (kind == b'D' && !self.is_described)) {
+        let is_misled = match kind {
+            b'2' => self.statements.may_misread(&text, bound),
+            b'D' => !self.is_described,
+            _ => false,
+        };
+        if !self.statements.in_doubt.is_empty() && (self.statements.has_asked() || is_misled) {
             self.postgres.refuse(
                 NOT_SUPPORTED,
                 "the types of a prepared statement have changed since this connection to the pooler first prepared it: connect \
@@ -248,7 +258,7 @@ impl Session {
 
     fn reset(&mut self, discards: bool) {
         let postgres = self.postgres;
-        self.statements.is_in_doubt = false;
+        self.statements.in_doubt.clear();
         if discards {
             postgres.discard_all();
             self.lasting.note_command(c"DISCARD ALL");
@@ -275,7 +285,7 @@ impl Session {
         }
         let is_new = !switch.is_marked()
             || (switch.names(STATE) && switch.value(STATE).is_none_or(|it| it.to_bytes().starts_with(NEW.as_bytes())));
-        self.statements.is_in_doubt = false;
+        self.statements.in_doubt.clear();
         switch.parts().for_each(|(number, part)| self.statements.load(number, part));
         if let Some(user) = switch.value(SESSION_USER.to_bytes()) {
             postgres.set(SESSION_USER, Some(user), Source::Session);

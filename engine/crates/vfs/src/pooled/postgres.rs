@@ -1,9 +1,14 @@
 //! Connects a pooled [`Session`] with PostgreSQL, through functions and hooks that the server exports to extensions.
 #![allow(unsafe_code, reason = "calls PostgreSQL's functions, and sets three of its hooks")]
 
+mod bind;
 mod lasting_state;
 
-use super::{Session, statements::Parsed, switch::UNREPORTED};
+use super::{
+    Session,
+    statements::{NAME_PREFIX, Parsed},
+    switch::UNREPORTED,
+};
 use core::{
     ffi::{CStr, c_char, c_int, c_long, c_void},
     iter::successors,
@@ -125,6 +130,7 @@ symbols! {
     memory = c"CurrentMemoryContext": &'static AtomicPtr<c_void>,
     cache_memory = c"CacheMemoryContext": &'static AtomicPtr<Memory>,
     top_memory = c"TopMemoryContext": &'static AtomicPtr<Memory>,
+    message_memory = c"MessageContext": &'static AtomicPtr<bind::Blocks>,
     utility_hook = c"ProcessUtility_hook": &'static AtomicPtr<c_void>,
     utility = c"standard_ProcessUtility": UtilityHook,
     begin_scan = c"hash_seq_init": unsafe extern "C" fn(*mut [usize; 4], *const Table),
@@ -346,15 +352,15 @@ impl Postgres {
             // A `TupleDesc`, which begins with the number of columns; null if there is no result.
             let columns = found?.source.add(facts.plan_columns).cast::<*const c_int>().read();
             // In session mode PgBouncer neither renames statements nor prepares them again, and PostgreSQL's own check holds.
-            if !name.to_bytes().starts_with(b"PGBOUNCER_") {
+            if !name.to_bytes().starts_with(NAME_PREFIX) {
                 return None;
             }
-            let mut declared = 0;
+            let mut declared = Vec::new();
             let statement = if (self.client_encoding)() == (self.database_encoding)() {
                 let count = u16::from_be_bytes(*query.add(text.count_bytes() + 1).cast());
                 let message = slice::from_raw_parts(query.cast(), text.count_bytes() + 3 + 4 * usize::from(count));
                 let types = message[text.count_bytes() + 3..].as_chunks().0.iter().map(|it| u32::from_be_bytes(*it));
-                declared = types.filter(|it| ![0, UNKNOWN_TYPE].contains(it)).count();
+                declared = types.map(|it| ![0, UNKNOWN_TYPE].contains(&it)).collect();
                 message
             } else {
                 // PgBouncer's name stands for the same, but only while some client has the statement: it uses up more entries.
@@ -368,11 +374,13 @@ impl Postgres {
                 types.extend(CStr::from_ptr(name).to_bytes_with_nul());
                 (self.free)(name);
             }
-            let has_undeclared_parameters = declared < source.parameter_count as usize;
+            let undeclared = (0..source.parameter_count as usize).filter(|index| declared.get(*index) != Some(&true));
             Some(Parsed {
+                name: name.to_bytes().to_vec(),
+                text: text.to_bytes().to_vec(),
                 statement: statement.to_vec(),
                 types,
-                has_undeclared_parameters,
+                undeclared: undeclared.collect(),
                 has_result: !columns.is_null(),
             })
         }

@@ -21,14 +21,39 @@ const ENTRY_BYTES: usize = 10;
 /// Stands for the types once the client may have copies of the statement that differ in them.
 const SEVERAL: [u8; ENTRY_BYTES - KEY_BYTES] = *b"????";
 
+/// Begins the names that PgBouncer gives to statements.
+pub const NAME_PREFIX: &[u8] = b"PGBOUNCER_";
+
 /// A named statement that was just prepared, by the client or by PgBouncer.
 pub struct Parsed {
+    /// Its name in this session, and its SQL.
+    pub name: Vec<u8>,
+    pub text: Vec<u8>,
     /// What identifies it.
     pub statement: Vec<u8>,
     /// The types of its parameters and its result.
     pub types: Vec<u8>,
-    pub has_undeclared_parameters: bool,
+    /// The indexes of the parameters whose types the client has left to PostgreSQL.
+    pub undeclared: Vec<usize>,
     pub has_result: bool,
+}
+
+/// A `Bind` message.
+pub struct Bound {
+    pub name: Vec<u8>,
+    /// The format of each parameter, or one for all. Without any, all are text.
+    pub are_binary: Vec<bool>,
+}
+
+impl Parsed {
+    /// Whether the statement that was just bound, with this `text`, may be this one, with a binary value of an undeclared type.
+    fn may_misread(&self, text: &[u8], bound: impl FnOnce() -> Option<Bound>) -> bool {
+        let misreads = |Bound { name, are_binary }| {
+            let is_binary = |index: &usize| are_binary.get(*index).or(are_binary.first()) == Some(&true);
+            name == self.name && self.undeclared.iter().any(is_binary)
+        };
+        !self.undeclared.is_empty() && self.text == text && bound().is_none_or(misreads)
+    }
 }
 
 /// The statements of the session's present client.
@@ -39,13 +64,13 @@ pub struct Statements {
     /// A statement that is either new or forgotten, until the next messages show whether its client needs earlier types. And
     /// whether it has been bound.
     unknown: Option<(Parsed, bool)>,
-    /// The session has a statement whose types have changed.
-    pub is_in_doubt: bool,
+    /// The session's statements whose types have changed.
+    pub in_doubt: Vec<Parsed>,
 }
 
 impl Statements {
     pub fn new() -> Statements {
-        Statements { parts: [const { Vec::new() }; PARTS], changed: Vec::new(), unknown: None, is_in_doubt: false }
+        Statements { parts: [const { Vec::new() }; PARTS], changed: Vec::new(), unknown: None, in_doubt: Vec::new() }
     }
 
     /// Takes a part from a switch; `None` for `RESET`. Without a report of the value, PgBouncer would give the client the
@@ -63,7 +88,7 @@ impl Statements {
         let has = |generation: &[Vec<u8>]| search(&generation.concat(), key).is_ok();
         let (recent, older) = self.parts[..ASKS].split_at(GENERATION);
         if older[0].is_empty() || has(recent) || has(older) {
-            self.note(&parsed);
+            self.note(parsed);
         } else {
             self.unknown = Some((parsed, false));
         }
@@ -73,21 +98,32 @@ impl Statements {
     ///
     /// PgBouncer prepares a statement again only right before the client describes or binds it. If the client binds it, and
     /// does not ask for the types that it needs, it knows them from earlier.
-    pub fn uses_forgotten_types(&mut self, kind: u8) -> bool {
+    pub fn uses_forgotten_types(&mut self, kind: u8, text: &[u8], bound: impl FnOnce() -> Option<Bound>) -> bool {
         let Some((parsed, is_bound)) = self.unknown.take() else { return false };
         match (kind, is_bound) {
             // The session keeps the statement until the transaction ends.
-            (b'E', _) => self.is_in_doubt = true,
-            (b'2', false) if parsed.has_undeclared_parameters && self.has_asked() => return true,
+            (b'E', _) => self.in_doubt.push(parsed),
+            (b'2', false) if !parsed.undeclared.is_empty() && self.has_asked() => return true,
+            (b'2', false) if parsed.may_misread(text, bound) => return true,
             (b'2', false) if parsed.has_result => self.unknown = Some((parsed, true)),
-            (b'T', true) | (_, false) => self.note(&parsed),
+            (b'T', true) | (_, false) => self.note(parsed),
             (_, true) => return true,
         }
         false
     }
 
-    fn note(&mut self, Parsed { statement, types, .. }: &Parsed) {
-        let (key, mut types) = (digest::<KEY_BYTES>(statement), digest(types));
+    /// Whether the session has a statement whose types have changed, or may have been forgotten.
+    pub fn has_doubts(&self) -> bool {
+        self.unknown.is_some() || !self.in_doubt.is_empty()
+    }
+
+    /// At `BindComplete`: whether a binary value may have been read as another type than the client has encoded.
+    pub fn may_misread(&self, text: &[u8], bound: impl Fn() -> Option<Bound>) -> bool {
+        self.in_doubt.iter().any(|parsed| parsed.may_misread(text, &bound))
+    }
+
+    fn note(&mut self, parsed: Parsed) {
+        let (key, mut types) = (digest::<KEY_BYTES>(&parsed.statement), digest(&parsed.types));
         let mut recent = self.parts[..GENERATION].concat();
         let mut place = search(&recent, key);
         let has_changed = if let Ok(at) = place {
@@ -101,7 +137,8 @@ impl Statements {
             search(&older, key).is_ok_and(|at| older[at + KEY_BYTES..at + ENTRY_BYTES] != types)
         };
         if has_changed {
-            (self.is_in_doubt, types) = (true, SEVERAL);
+            types = SEVERAL;
+            self.in_doubt.push(parsed);
         }
         if place.is_err() && recent.len() >= GENERATION * PART_BYTES {
             self.store(GENERATION, &core::mem::take(&mut recent));
@@ -125,7 +162,7 @@ impl Statements {
     /// Notes that the client has dropped all of its statements.
     pub fn forget(&mut self) {
         (0..PARTS).for_each(|number| self.set(number, b""));
-        (self.unknown, self.is_in_doubt) = (None, false);
+        (self.unknown, self.in_doubt) = (None, Vec::new());
     }
 
     /// Calls `report` with the name and the value of each parameter that has changed since the last call.
