@@ -129,6 +129,27 @@ def test_reading_fetched_pages_writes_none(shared: SharedCluster) -> None:
         assert plan[0]["Plan"]["Shared Read Blocks"] > 500
 
 
+@pytest.mark.promise("Deleted rows leave the computes' disks and scratch objects, also if nothing else is written")
+def test_older_versions_are_erased(shared: SharedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A dropped write leaves the former page in the file, with rows that were deleted since."""
+    monkeypatch.setenv("LAKEBASE_TEST_ERASURE_SECONDS", "8")
+    with shared.turn():
+        primary = shared.cold_start()
+        with primary.connect() as connection:
+            fill(connection, "t")
+            with connection.transaction():
+                # The pages of a later command are written, since page servers lack its number.
+                connection.execute("delete from t where id = 1; update t set filler = repeat('gone', 250); checkpoint")
+            path = primary.pgdata / str(value(connection, "select pg_relation_filepath('t')"))
+            assert path.read_bytes().count(b"gone" * 250) > _ROWS // 4
+            dropped = primary.figure("block_writes_dropped_total")
+            connection.execute("delete from t")
+            connection.execute("vacuum (truncate off) t")
+            assert primary.figure("block_writes_dropped_total") > dropped
+            wait_for("the erasure", lambda: b"gonegone" not in path.read_bytes())
+        primary.process.kill()
+
+
 def test_older_versions_count_as_part_of_the_cache(shared: SharedCluster) -> None:
     """Each scan brings a table into the cache, and each update then leaves all its pages behind."""
     with shared.turn():

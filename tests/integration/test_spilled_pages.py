@@ -1,5 +1,6 @@
 """Pages that WAL cannot give back leave a full cache, too, for scratch objects: `docs/internals/scratch.md`."""
 
+import re
 import threading
 from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -208,6 +209,75 @@ def test_unlogged_tables_survive_clean_stops_and_no_crash(cluster: LocalCluster,
         assert number(connection, "select (select count(*) from lasting) + (select count(*) from u)") == 0
         connection.execute("drop table lasting, u")
     assert len({path.parent for path in set(scratch_objects(cluster)) - earlier}) == 1, "each start took the space over"
+
+
+def _marks(*directories: Path) -> set[str]:
+    """The kinds of marked values in the files below the directories, each with its place."""
+    found: set[str] = set()
+    for directory in directories:
+        for path in directory.rglob("*"):
+            with suppress(FileNotFoundError, IsADirectoryError):
+                found |= {
+                    f"{mark.decode()} in {directory}" for mark in set(re.findall(rb"gone_[a-z]+", path.read_bytes()))
+                }
+    return found
+
+
+@pytest.mark.promise("Deleted rows leave the computes' disks and scratch objects, also if nothing else is written")
+def test_deleted_rows_leave_caches_and_scratch_objects(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They stayed in the free space of pages, in files behind changed buffers and skipped records, and beside live copies."""
+    monkeypatch.setenv("LAKEBASE_TEST_ERASURE_SECONDS", "4")
+    writer = cluster.start_writer(PARAMETERS, standby=True)
+    replica = cluster.start_replica(PARAMETERS)
+    scratch = cluster.objects / "scratch"
+    places = (writer.pgdata / "base", replica.pgdata / "base", scratch)
+    # Whole pages lose all their rows, and others a few. No statement contains a mark.
+    gone, mark = "(i % 7 = 0 or i between 1000 and 2000)", "case when {} then 'gone' else 'kept' end || '_{}' || i"
+    with writer.connect() as connection:
+        connection.execute("create table erased (i int, heap text, toast text storage external)")
+        connection.execute("create index on erased using hash (i)")
+        connection.execute("create table emptied (leaf text unique); create table dropped (note text)")
+        connection.execute(f"create unlogged table unlogged {TABLE}".encode())
+        connection.execute("set temp_buffers = 100; create temporary table own (note text unique)")
+        for table, columns, count in (
+            ("unlogged", f"i, repeat({mark.format(gone, 'unlogged')} || {mark.format('i % 7 = 1', 'late')}, 20)", ROWS),
+            (
+                "erased",
+                f"i, {mark.format(gone, 'heap')}, repeat({mark.format(gone, 'toast')}, 300 * (i < 50)::int)",
+                3000,
+            ),
+            ("emptied", mark.format("true", "leaf"), 100),
+            ("own", mark.format(gone, "temporary"), 20_000),
+            ("dropped", mark.format("true", "dropped"), 100),
+        ):
+            connection.execute(f"insert into {table} select {columns} from generate_series(1, {count}) i".encode())
+        connection.execute("checkpoint")
+        followed(writer, replica)
+        with replica.connect() as reader:
+            reader.execute("select toast || heap from erased; table emptied; table dropped; checkpoint")
+        wait_for("the marks on all disks", lambda: len(_marks(*places)) >= 7 + 4 + 2)
+
+        connection.execute(f"delete from erased where {gone}; delete from unlogged where {gone}".encode())
+        connection.execute("delete from emptied; delete from own where note like 'g' || '%'; drop table dropped")
+        connection.execute("vacuum (index_cleanup on, truncate off) erased, emptied, unlogged, own")
+
+        wait_for("the erasure", lambda: all(it.startswith("gone_late") for it in _marks(*places)))
+        with replica.connect() as reader:
+            assert number(reader, "select count(*) from erased where heap || toast like 'kept%'") == 1714
+        amcheck(writer.port, ["postgres"])
+        connection.execute("delete from unlogged where i % 7 = 1")
+        connection.execute("vacuum unlogged")
+    writer.stop_cleanly()
+    assert not _marks(scratch), "no compute runs that could erase them later"
+
+    cluster.end_computes()
+    writer = cluster.start_writer(PARAMETERS)
+    with writer.connect() as connection:
+        assert number(connection, "select count(*) from erased where heap || toast like 'kept%'") == 1714
+        assert number(connection, "select count(*) from unlogged where note like 'kept%'") == 2856
+        assert not _marks(writer.pgdata / "base"), "page servers replay the deletions"
+        connection.execute("drop table erased, emptied, unlogged")
+    cluster.end_computes()
 
 
 def _unlogged_lsn(compute: Writer) -> int:

@@ -22,6 +22,10 @@ use vfs_abi::{AREA_BYTES, Area};
 
 use crate::descriptor::{owned, pipe};
 
+/// Rounds within the deadline of erasure. A page needs three at most: the primary's checkpoint, then a restartpoint, and the
+/// thinning of its scratch object.
+const ERASURE_ROUNDS: u32 = 8;
+
 /// The shared area of one run of PostgreSQL, with the descriptors that PostgreSQL inherits. Cheap to clone; may go to other
 /// threads.
 #[derive(Clone)]
@@ -83,6 +87,8 @@ impl SharedArea {
         let doorbell = EventFd::new()?;
         let area = Self(Arc::new(Inner { memory, file, doorbell, agent_gone, _agent_lives: agent_lives }));
         area.initialise(segment_bytes, std::process::id(), role, lease_wait_timeout_ms);
+        let interval = member_files::erasure_deadline() / ERASURE_ROUNDS;
+        area.flush_interval_ms.store(interval.as_millis() as u64, SeqCst);
         Ok(area)
     }
 

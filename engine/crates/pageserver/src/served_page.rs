@@ -1,4 +1,5 @@
-//! Adds to a rebuilt page what PostgreSQL expects in a file but does not log: hint bits and the checksum.
+//! Adds to a rebuilt page what PostgreSQL expects in a file but does not log: hint bits and the checksum. Erases what replay
+//! has left of removed rows.
 
 use layers::{Key, KeyKind};
 use redo::{PAGE_BYTES, Page};
@@ -9,6 +10,7 @@ pub fn finish_page(key: Key, page: &mut Page, has_checksums: bool) {
     let Ok(KeyKind::Block { fork, block, .. }) = key.kind() else { return };
     if fork == Fork::Main {
         redo::set_hints(page);
+        pgformat::erase_remnants(&mut page.0);
     }
     if has_checksums {
         set_page_checksum(&mut page.0, block);

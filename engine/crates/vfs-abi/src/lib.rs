@@ -199,6 +199,8 @@ pub struct Area {
     pub slow_disk: slow_disk::SlowDisk,
     pub dropped_wal: dropped_wal::DroppedWal,
     pub write_behind: write_behind::WriteBehind,
+    /// How often the checkpointer writes all changed pages; 0 for never. Set by the agent before PostgreSQL starts.
+    pub flush_interval_ms: AtomicU64,
 }
 
 const _: () = assert!(core::mem::size_of::<Area>() <= AREA_BYTES);
@@ -419,6 +421,7 @@ mod tests {
             slow_disk: slow_disk::SlowDisk::default(),
             dropped_wal: dropped_wal::DroppedWal::default(),
             write_behind: write_behind::WriteBehind::default(),
+            flush_interval_ms: AtomicU64::new(0),
         }
     }
 
@@ -471,7 +474,8 @@ mod tests {
             (3464, offset_of!(Area, slow_disk)),
             (3488, offset_of!(Area, dropped_wal)),
             (3560, offset_of!(Area, write_behind)),
-            (3696, size_of::<Area>()),
+            (3696, offset_of!(Area, flush_interval_ms)),
+            (3704, size_of::<Area>()),
         ];
         for (expected, actual) in offsets {
             assert_eq!(expected, actual);

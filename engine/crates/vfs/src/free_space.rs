@@ -9,6 +9,7 @@
 #![allow(unsafe_code, reason = "replaces PostgreSQL's function for the VACUUM of a table")]
 
 use crate::{
+    erasure::TemporaryTables,
     open_relation::{
         Buffers, EXCLUSIVE, FREE_SPACE_FORK, MAIN_FORK, NO_BACKEND, OpenRelation, PAGE_HEADER, Relation, SHARE, UPPER,
         VISIBILITY_FORK,
@@ -80,6 +81,9 @@ unsafe extern "C" fn vacuum(relation: *mut Relation, options: *mut c_void, ring:
         if let Some(began_lsn) = began_lsn.filter(|_| may_be_skipped) {
             complete_and_log_map(postgres, postgres.buffers.of(relation, ring), began_lsn);
         }
+        if (*relation).backend != NO_BACKEND {
+            postgres.temporary_tables.erase(relation);
+        }
     }
 }
 
@@ -142,6 +146,7 @@ fn measure_marked(postgres: &Postgres, table: OpenRelation<'_>, blocks: Range<u3
 /// PostgreSQL's functions.
 struct Postgres {
     buffers: Buffers,
+    temporary_tables: TemporaryTables,
     routines: unsafe extern "C" fn() -> *mut usize,
     vacuum: Vacuum,
     /// 17 ignores the argument.
@@ -159,6 +164,7 @@ impl Postgres {
         unsafe {
             Some(Postgres {
                 buffers: Buffers::find()?,
+                temporary_tables: TemporaryTables::find()?,
                 routines: transmute(symbol(c"GetHeapamTableAmRoutine")?),
                 vacuum: transmute(symbol(c"heap_vacuum_rel")?),
                 pause: transmute(symbol(c"vacuum_delay_point")?),

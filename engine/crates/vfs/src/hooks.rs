@@ -9,7 +9,7 @@
 use crate::{
     alter_system,
     backend::Call,
-    bulk_writer, deferred, dropped_wal,
+    bulk_writer, deferred, dropped_wal, erasure,
     fd_table::{self, Entry},
     futex::{self, set_errno},
     guard, handover, lease, map_budget, mirror_session, names,
@@ -369,7 +369,10 @@ unsafe extern "C" fn pwrite(fd: c_int, buffer: *const c_void, count: size_t, off
             _ => within_budget(fd, Some(offset), count as u64, || call(0, count)),
         };
     };
-    // SAFETY: the caller's arguments.
+    // SAFETY: the caller's buffer has `count` bytes.
+    let erased = unsafe { erasure::without_remnants(relations, (fd, file), buffer, count, offset) };
+    let buffer = erased.as_ref().map_or(buffer, |page| page.as_ptr().cast());
+    // SAFETY: the caller's arguments, or a copy of its page.
     let call = || unsafe { real::pwrite(fd, buffer, count, offset) };
     // SAFETY: called only for pages that the call above writes from this buffer, so the buffer holds them.
     let bytes_at = |at: u64| unsafe { buffer.cast::<u8>().add(at as usize).cast::<[u8; 8]>().read_unaligned() };
@@ -625,9 +628,10 @@ fn replaying() -> Option<(&'static Server, &'static Relations)> {
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn epoll_wait(fd: c_int, events: *mut epoll_event, events_max: c_int, timeout: c_int) -> c_int {
+unsafe extern "C" fn epoll_wait(fd: c_int, events: *mut epoll_event, events_max: c_int, mut timeout: c_int) -> c_int {
     if let Some(server) = server::get() {
         dropped_wal::note_wait(server);
+        timeout = erasure::before_wait(server, timeout);
     }
     if let Some((server, slots)) = logical_slots() {
         slots.loader.load_if_asked(server);

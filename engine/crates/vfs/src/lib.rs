@@ -33,6 +33,7 @@ mod detail;
 #[cfg(not(test))]
 mod detours;
 mod dropped_wal;
+mod erasure;
 pub mod fd_table;
 mod free_space;
 pub mod futex;

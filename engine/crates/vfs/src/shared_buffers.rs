@@ -82,6 +82,16 @@ impl SharedBuffers {
         })
     }
 
+    /// Whether any page is newer than its file. Takes no lock.
+    ///
+    /// # Safety
+    /// This process is attached to PostgreSQL's shared memory.
+    pub unsafe fn has_dirty(&self) -> bool {
+        // SAFETY: there are that many descriptors, which stay mapped as the caller promises.
+        let state = |number| unsafe { &*self.descriptors.load(Relaxed).add(number) }.state.load(Relaxed);
+        (0..self.count.load(Relaxed) as usize).any(|number| state(number) & DIRTY != 0)
+    }
+
     /// Takes a sample of the next buffers if the agent wants one. Takes no lock.
     ///
     /// # Safety

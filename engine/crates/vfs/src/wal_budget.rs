@@ -21,9 +21,11 @@ use core::{
 };
 use vfs_abi::budgets::WalLimits;
 
-/// Flags of `RequestCheckpoint` (xlog.h): without pauses, and also if no WAL was written since the last checkpoint.
-const IMMEDIATE: c_int = 0x04;
-const FORCE: c_int = 0x08;
+/// Flags of `RequestCheckpoint` (xlog.h): without pauses; also if no WAL was written since the last checkpoint; also the pages of
+/// unlogged relations.
+pub const IMMEDIATE: c_int = 0x04;
+pub const FORCE: c_int = 0x08;
+pub const FLUSH_ALL: c_int = 0x10;
 
 /// How often a waiting process looks at the limits.
 const POLL_US: u32 = 10_000;
@@ -136,7 +138,8 @@ impl WalBudget {
         }
     }
 
-    fn request(&self, flags: c_int) {
+    /// Requests a checkpoint, or in recovery a restartpoint.
+    pub fn request(&self, flags: c_int) {
         let _keep = KeepErrno::new();
         // SAFETY: without `CHECKPOINT_WAIT` it only sets flags and signals the checkpointer. `XLogWrite` calls it, too.
         unsafe { (self.request_checkpoint)(flags) };

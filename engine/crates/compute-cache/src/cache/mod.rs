@@ -4,6 +4,7 @@
 //! Runs on the pages thread (`pages.rs`). `vfs_abi::blocks` defines the states of a block and the order of their changes; this
 //! module does the work between two states. Read next: `fills.rs`, `eviction.rs`, `map_room.rs`, `scratch.rs`.
 
+mod erasure;
 mod eviction;
 pub mod files;
 mod fills;
@@ -155,6 +156,7 @@ impl Cache {
         driver::spawn(eviction::run(cache.clone()));
         driver::spawn(map_room::run(cache.clone()));
         driver::spawn(scratch::sweep(cache.clone()));
+        driver::spawn(erasure::run(cache.clone()));
         driver::spawn(working_set::measure(cache.clone()));
         driver::spawn(watch(cache.clone()));
         driver::spawn(lease::renew(cache.clone()));

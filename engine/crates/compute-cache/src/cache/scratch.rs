@@ -113,9 +113,14 @@ pub(super) fn unused_number() -> u64 {
     random() as u64 >> 2 | 1 << 62
 }
 
-/// Whether objects may be removed. Until this writer's WAL is committed, the next one would take the same objects over.
+/// Whether the last stop's note is void. Until this writer's WAL is committed, the next one would take the same objects over.
+pub(super) fn is_only_heir(cache: &Cache) -> bool {
+    cache.setup.blocks.map().commit_lsn() > cache.scratch.left_at
+}
+
+/// Whether objects may be removed.
 fn may_remove(cache: &Cache) -> bool {
-    !cache.scratch.is_kept.get() && cache.setup.blocks.map().commit_lsn() > cache.scratch.left_at
+    !cache.scratch.is_kept.get() && is_only_heir(cache)
 }
 
 /// Copies the blocks of a claimed run. Returns for each whether it is all zeros, and so was left out.
@@ -182,7 +187,7 @@ pub(super) async fn ask(
     cache.client.scratch(hash, cache.scratch.space, action, driver::now().after(limit)).await.map(drop)
 }
 
-fn begin_uploads(cache: &Rc<Cache>) {
+pub(super) fn begin_uploads(cache: &Rc<Cache>) {
     loop {
         let Some((object, pages)) = cache.scratch.spilled.borrow_mut().poll_upload() else { return };
         use_space(cache);

@@ -69,6 +69,8 @@ struct Object {
     needed: u32,
     /// `None` once the object is stored.
     pages: Option<Rc<Vec<u8>>>,
+    /// Whether a round of erasure has found pages in it that belong to no run.
+    is_due: bool,
 }
 
 /// The copies of one cache.
@@ -158,8 +160,7 @@ impl Spilled {
         object.needed += 1;
         (self.pages, self.needed) = (self.pages + 1, self.needed + 1);
         if object.checksums.len() == self.object_pages {
-            self.full.push_back(self.open);
-            (self.open, self.uploads) = (self.open + 1, self.uploads + 1);
+            self.close_open();
         }
         match self.runs.range_mut((key.0, key.1, 0)..key).next_back() {
             Some((start, run)) if start.2 + run.blocks == block && run.place.after(run.blocks) == place => {
@@ -167,6 +168,20 @@ impl Spilled {
             }
             _ => drop(self.runs.insert(key, Run { blocks: 1, place })),
         }
+    }
+
+    /// Has the sweep thin out every object that has former pages. The open one is stored first: it could otherwise bring them to
+    /// object storage at any later time.
+    pub fn begin_erasure(&mut self) {
+        self.objects.values_mut().for_each(|object| object.is_due = (object.needed as usize) < object.checksums.len());
+        if self.objects.get(&self.open).is_some_and(|object| object.is_due) {
+            self.close_open();
+        }
+    }
+
+    fn close_open(&mut self) {
+        self.full.push_back(self.open);
+        (self.open, self.uploads) = (self.open + 1, self.uploads + 1);
     }
 
     /// Where the last copy of a block is. Only the block map knows whether the block has changed since.
@@ -253,12 +268,10 @@ impl Spilled {
 
     /// Whether an object should be thinned out. Scattered writes to a large unlogged table would leave one for each cold page.
     fn is_wasteful(&self, number: u64) -> bool {
-        let Object { checksums, needed, pages } = &self.objects[&number];
+        let Object { checksums, needed, pages, is_due } = &self.objects[&number];
         let is_nearly_empty = u64::from(*needed) * WASTE_FACTOR < checksums.len() as u64;
-        pages.is_none()
-            && is_nearly_empty
-            && self.pages > self.needed * WASTE_FACTOR + WASTE_PAGES_MIN
-            && self.has_room()
+        let takes_too_much = is_nearly_empty && self.pages > self.needed * WASTE_FACTOR + WASTE_PAGES_MIN;
+        pages.is_none() && (*is_due || takes_too_much) && self.has_room()
     }
 
     fn run_with(&self, key: BlockKey) -> Option<(u32, Run)> {
@@ -373,6 +386,21 @@ mod tests {
         assert!(world.spilled.has_room());
         let [one, other] = [1, 2].map(|block| world.spilled.place_of(FILE, block).expect("spilled"));
         assert_eq!(Some(false), world.spilled.are_intact(one, &world.pages(other, 1)));
+    }
+
+    #[test]
+    fn erasure_leaves_no_former_page_in_any_object() {
+        let mut world = World::new(4);
+        (0..6).for_each(|block| world.add(block, if block % 4 == 1 { 666 } else { block }, Lack::Everything));
+        world.add(1, 1, Lack::Everything);
+        world.tend(|_| false, |_, block| block != 5);
+        world.spilled.begin_erasure();
+        (0..3).for_each(|_| world.tend(|_| false, |_, _| true));
+        (10..14).for_each(|block| world.add(block, block, Lack::Everything));
+        world.tend(|_| false, |_, _| true);
+        let mut pages = world.store.values().flat_map(|object| object.chunks(PAGE_BYTES));
+        assert!(pages.all(|page| page[..4] != 666u32.to_le_bytes()));
+        assert!((0..5).all(|block| world.value(block) == Some(block)));
     }
 
     /// Each object gets one page that is never written again, and 63 that soon are.

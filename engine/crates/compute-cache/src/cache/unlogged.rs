@@ -26,7 +26,7 @@ use vfs_abi::blocks::{BLOCK_BYTES, BlockMap, FileKey, FileRef, INIT_FORK, Kind, 
 use wal::crc32c;
 use wire::page::{PAGE_BYTES, PAGES_MAX, PageErrorCode, SCRATCH_PAGES_MAX, ScratchAction};
 
-use super::{Cache, files::relation_path, scratch};
+use super::{Cache, erasure, files::relation_path, scratch};
 use crate::cold_start::ColdStartError;
 
 /// `DEFAULTTABLESPACE_OID`.
@@ -147,6 +147,7 @@ pub async fn keep_unlogged(
         index.files.push(copy_file(&cache, file, key, &mut copies).await?);
     }
     index.objects.extend(copies.finish().await?);
+    erasure::thin_out(&cache, &mut index).await?;
     let bytes = index.to_bytes();
     let mut uploads = Uploads::new(&cache);
     let index_object = uploads.next;
@@ -190,7 +191,7 @@ async fn copy_file(cache: &Cache, file: FileRef, key: FileKey, copies: &mut Uplo
 }
 
 /// Collects pages in objects with consecutive numbers, and uploads a few objects at a time.
-struct Uploads<'a> {
+pub(super) struct Uploads<'a> {
     cache: &'a Cache,
     /// Number of the object that `pages` begins with.
     next: u64,
@@ -199,12 +200,12 @@ struct Uploads<'a> {
 }
 
 impl<'a> Uploads<'a> {
-    fn new(cache: &'a Cache) -> Self {
+    pub(super) fn new(cache: &'a Cache) -> Self {
         Self { cache, next: scratch::unused_number(), pages: Vec::new(), stored: Vec::new() }
     }
 
     /// Returns the page's object, and its number there.
-    async fn add(&mut self, page: &[u8]) -> io::Result<(u64, u32)> {
+    pub(super) async fn add(&mut self, page: &[u8]) -> io::Result<(u64, u32)> {
         if self.pages.len() == REQUESTS_AT_ONCE * OBJECT_BYTES {
             self.flush().await?;
         }
@@ -214,7 +215,7 @@ impl<'a> Uploads<'a> {
     }
 
     /// Returns number and pages of all objects, once they are stored.
-    async fn finish(mut self) -> io::Result<Vec<(u64, u32)>> {
+    pub(super) async fn finish(mut self) -> io::Result<Vec<(u64, u32)>> {
         self.flush().await.map(|()| self.stored)
     }
 

@@ -207,6 +207,17 @@ impl BlockMap<'_> {
         None
     }
 
+    /// The blocks of a chunk whose place in the file has a former page.
+    pub fn stale_blocks(&self, chunk: u32) -> impl Iterator<Item = Candidate> {
+        let is_stale = move |index: &u32| Word(self.chunk_block(chunk, *index).load(Relaxed)).is_stale();
+        (0..CHUNK_BLOCKS).filter(is_stale).map(move |index| Candidate {
+            chunk,
+            index,
+            end: index + 1,
+            reach: Reach::Served,
+        })
+    }
+
     /// Whether an extent has a block to evict.
     fn has_blocks_within(&self, chunk: u32, extent: u32, reach: Reach) -> bool {
         let first = extent * EXTENT_BLOCKS;
