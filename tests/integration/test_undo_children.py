@@ -120,6 +120,74 @@ def test_customer_goes_back_in_old_and_new_children(lakebase: LocalLakebase, app
     assert "_timescaledb_internal" not in told
 
 
+# In `notes` the children share their numbers, and in `logs` each has its own. The key of `stock` has the customer.
+FAMILIES = """
+CREATE SCHEMA {0}; SET search_path = {0}, public;
+CREATE TABLE keyed (id int PRIMARY KEY, tenant_id int);
+CREATE TABLE keyed_1 (PRIMARY KEY (id)) INHERITS (keyed); CREATE TABLE keyed_2 () INHERITS (keyed);
+CREATE TABLE notes (LIKE keyed); CREATE TABLE logs (LIKE keyed);
+CREATE TABLE notes_1 (PRIMARY KEY (id)) INHERITS (notes); CREATE TABLE notes_2 (PRIMARY KEY (id)) INHERITS (notes);
+CREATE TABLE logs_1 (PRIMARY KEY (id)) INHERITS (logs); CREATE TABLE logs_2 (extra int, PRIMARY KEY (id)) INHERITS (logs);
+INSERT INTO keyed_1 VALUES (1, 7), (2, 7); INSERT INTO notes_1 TABLE keyed_1;
+INSERT INTO logs_1 VALUES (1, 8), (2, 8); INSERT INTO logs_2 VALUES (1, 7), (2, 8);
+CREATE TABLE stock (tenant_id int, id int, PRIMARY KEY (tenant_id, id));
+CREATE TABLE stock_1 (PRIMARY KEY (tenant_id, id)) INHERITS (stock); CREATE TABLE stock_2 (extra int) INHERITS (stock);
+INSERT INTO stock_1 VALUES (7, 1), (8, 2);
+CREATE TABLE hyper (LIKE keyed); SELECT create_hypertable('hyper', by_range('id', 10)); INSERT INTO hyper VALUES (1, 7), (2, 8);
+CREATE TABLE packed (LIKE keyed INCLUDING ALL); INSERT INTO packed VALUES (1, 7), (2, 8)
+"""
+
+
+def pairs(connection: Connection, *tables: str) -> list[str]:
+    """Returns the rows of tables of `FAMILIES`, as `id:customer`."""
+    listed = "SELECT string_agg(id || ':' || tenant_id, ' ' ORDER BY id, tenant_id) FROM {}"
+    return [str(value(connection, listed.format(table))) for table in tables]
+
+
+def test_key_that_another_child_has_taken_is_a_conflict(lakebase: LocalLakebase, app: Connection) -> None:
+    """No index spans the children. Regression: the parent then had two rows with the key."""
+    commit(app, FAMILIES.format("reused"))
+    xid = commit(app, "DELETE FROM keyed; DELETE FROM notes; DELETE FROM logs WHERE tenant_id = 7")
+    commit(app, "INSERT INTO keyed_2 VALUES (1, 8); INSERT INTO notes_2 VALUES (1, 8)")
+
+    stored(lakebase).command("revert", xid, "--apply", "--skip-conflicts")
+
+    assert pairs(app, "keyed", "notes", "logs") == ["1:8 2:7", "1:8 2:7", "1:7 1:8 2:8 2:8"]
+    commit(app, "DROP TABLE hyper; DROP SCHEMA reused CASCADE")
+
+
+def test_row_that_may_have_changed_its_customer_stays(lakebase: LocalLakebase, app: Connection) -> None:
+    """Between children and chunks, a row moves by a DELETE and an INSERT. A rewrite hides a change of key and customer.
+
+    Regressions: the row that had left was doubled, and the one that had come was lost. In a child with a column of its own,
+    every deleted row had a conflict.
+    """
+    commit(app, FAMILIES.format("moved"))
+    moment = position(app)
+    moving = """
+        WITH gone AS (DELETE FROM {} WHERE id = {} RETURNING *) INSERT INTO {} (id, tenant_id) SELECT {}, 15 - tenant_id FROM gone
+    """
+    for row in (1, 2):
+        commit(app, moving.format("stock", row, "stock_2", "id"))
+        commit(app, moving.format("hyper", row, "hyper", "id + 10"))
+    commit(app, "DELETE FROM logs WHERE tenant_id = 7; DELETE FROM keyed")
+    commit(app, "INSERT INTO keyed_2 VALUES (1, 8); UPDATE packed SET id = id + 10, tenant_id = 15 - tenant_id")
+    app.execute("VACUUM FULL packed")
+    left = {
+        "keyed": "1:8 2:7",
+        "logs": "1:7 1:8 2:8 2:8",
+        "stock": "1:8 2:7",
+        "hyper": "11:8 12:7",
+        "packed": "11:8 12:7",
+    }
+    conditions = (f"--where={it}.tenant_id = 7" for it in left)
+
+    stored(lakebase).command("revert", "--to", moment, *conditions, "--apply", "--skip-conflicts")
+
+    assert pairs(app, *left) == list(left.values())
+    commit(app, "DROP TABLE hyper; DROP SCHEMA moved CASCADE")
+
+
 def test_dropped_chunks_and_hypertables_come_back(lakebase: LocalLakebase, app: Connection) -> None:
     """Regressions: `recover` failed, for the table and for its database. It listed the records of `revert` as differences."""
     commit(

@@ -38,7 +38,7 @@ def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignK
         f"""WITH marked AS (
           UPDATE {steps.name} s SET conflict = {literal(why)} WHERE s.conflict IS NULL AND {condition} RETURNING 1
         ) SELECT count(*) FROM marked;"""
-        for steps, why, condition in (*_violations(plan, keys, pending=plan), *_moves(plan))
+        for steps, why, condition in (*_violations(plan, keys, pending=plan), *_reused_keys(plan), *_moves(plan))
     )
     with linear_joins(live):
         for number in range(1, _ROUNDS_MAX):
@@ -148,6 +148,22 @@ def _foreign_violations(steps: Steps, key: ForeignKey, pending: Sequence[Steps])
         ]
         for referrer in referrers:
             yield steps, _referred(key), " AND ".join([*loses_key, referrer])
+
+
+def _reused_keys(plan: Sequence[Steps]) -> Iterator[_Rule]:
+    """Yields the rules by which a row does not get a key back that is now in another child of its parent."""
+    for steps in plan:
+        if not (key := steps.family_key) or not steps.touches(columns := key.unique.columns):
+            continue
+        same = equal("t", columns, key.unique.operators, "(s.old)", columns)
+        stays = _stays([it for it in plan if it.table.root == steps.table.root])
+        taken = f"EXISTS (SELECT FROM {key.root} t WHERE {same} {stays} {'OFFSET 0' * key.is_indexed})"
+        if not key.is_declared:
+            is_spanning = f"NOT EXISTS (SELECT FROM {key.root} GROUP BY {', '.join(columns)} HAVING count(*) > 1)"
+            # CASE reads the whole table only if a key is taken, but would keep the planner from a hash join.
+            taken = f"CASE WHEN {taken} THEN {is_spanning} END" if key.is_indexed else f"{taken} AND {is_spanning}"
+        why = f"another row of {readable(key.root)} has its key"
+        yield steps, why, f"s.was IS NOT NULL AND {_changes(columns)} AND {taken}"
 
 
 def _moves(plan: Sequence[Steps]) -> Iterator[_Rule]:

@@ -85,8 +85,8 @@ class CustomerRows:
         return Rows(self.session, f"SELECT t.*, NULL::tid {self._at('chosen', steps.table.oid, steps.fields)}")
 
     def places(self, root: int) -> Iterator[tuple[int, str]]:
-        """Yields the file and the place of each chosen row of a table and its partitions."""
-        for part in self.schema.parts[root]:
+        """Yields the file and the place of each chosen row of a table, its partitions and its children."""
+        for part in self.schema.families[root]:
             for place in self.session.run(f"SELECT place FROM pg_temp.chosen WHERE relation = {part.oid}"):
                 yield part.file, place
 

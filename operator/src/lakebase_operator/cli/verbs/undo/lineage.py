@@ -130,11 +130,17 @@ def only_in(transactions: Sequence[Transaction], files: Collection[int]) -> list
 
 
 def follow(
-    transactions: Sequence[Transaction], database: int, places: Collection[Place], *, backwards: bool = False
+    transactions: Sequence[Transaction],
+    database: int,
+    places: Collection[Place],
+    *,
+    backwards: bool = False,
+    moves_by_hand: bool = False,
 ) -> tuple[Rows, dict[Place, int]]:
     """Follows rows to their last versions, or back to those before the first transaction. Raises: CommandFailed.
 
     transactions: with the writes to one table and its partitions.
+    moves_by_hand: a DELETE in one part with an INSERT in another counts as a move. Children and chunks have no other way.
     Also returns, by the place from which a row was followed, the ID of the transaction that deleted or inserted it.
     """
     rows, ended = {place: frozenset([place]) for place in places}, dict[Place, int]()
@@ -147,6 +153,8 @@ def follow(
             if (successors := evident_successors(each.writes)) is None:
                 caught_up = caught_up or await _catch_up(servers, max(it.commit.lsn for it in some))
                 successors = await _read_successors(servers, database, each)
+            if moves_by_hand and _may_move(each.writes):
+                successors |= dict.fromkeys(each.places("deleted"), MOVING)
             gone = pass_through(rows, successors, each.places, backwards=backwards)
             ended.update(dict.fromkeys(gone, each.commit.xid))
 
@@ -158,9 +166,8 @@ def follow(
 
 def evident_successors(writes: Sequence[Write]) -> dict[Place, Place] | None:
     """Returns the new version of each updated one; None if the writes of a transaction do not show that."""
-    lost, gained = ({it.file for it in writes if it.kind == kind} for kind in ("deleted", "inserted"))
     updates = [it for it in writes if it.kind == "updated"]
-    if lost and gained and len(lost | gained) > 1:
+    if _may_move(writes):
         return None
     if len({(it.file, it.block) for it in updates}) > 1:
         if sum(it.rows for it in updates) > 1:
@@ -202,6 +209,12 @@ def pass_through(
         reached |= {end: all_moving for end in map(last, arrivals) if end != MOVING and end not in ends}
     rows |= reached
     return gone
+
+
+def _may_move(writes: Sequence[Write]) -> bool:
+    """Whether a transaction has deleted rows from one file, and inserted rows into another."""
+    lost, gained = ({it.file for it in writes if it.kind == kind} for kind in ("deleted", "inserted"))
+    return bool(lost and gained) and len(lost | gained) > 1
 
 
 def _end(commit: Commit) -> int:

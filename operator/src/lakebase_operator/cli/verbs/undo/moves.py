@@ -30,20 +30,23 @@ class Moves:
     ) -> int:
         """Gives the steps of such rows a conflict. Raises: CommandFailed.
 
-        Where the history cannot tell, a blind table's deleted and inserted rows get one, unless `takes_shared`.
+        Where the history cannot tell, all deleted and inserted rows of the table get one, unless `takes_shared`.
         Returns their number.
         """
         blind = [it for it in plan if it.key is None or set(it.key.columns) & olds.deciding_columns(it.table.root)]
-        rewritten = {
-            it.root for it in news.schema.tables.values() if olds.schema.tables.get(it.oid, it).file != it.file
-        }
-        unknown = {it: "its table was rewritten or truncated" for it in blind if it.table.root in rewritten}
         rekeyed = [] if takes_shared else [it for it in plan if it not in blind and _has_lost_or_gained(live, it)]
+        # A new table's first file has the number of its OID.
+        earlier = {it.oid: it.file for it in olds.schema.tables.values()}
+        rewritten = {it.root for it in news.schema.tables.values() if it.file not in (0, earlier.get(it.oid, it.oid))}
+        unknown = {
+            it: "its table was rewritten or truncated" for it in (*blind, *rekeyed) if it.table.root in rewritten
+        }
+        followed = [it for it in (*blind, *rekeyed) if it not in unknown]
         try:
-            self._mark_followed(live, [it for it in (*blind, *rekeyed) if it.table.root not in rewritten], olds, news)
+            self._mark_followed(live, followed, olds, news, takes_shared=takes_shared)
         except Unreadable as error:
             self.lineage.person.remark(f"rows cannot be followed between customers: {error}")
-            unknown = dict.fromkeys(blind, "the WAL cannot be read") | unknown
+            unknown = dict.fromkeys(followed, "the WAL cannot be read") | unknown
         if takes_shared:
             return 0
         return sum(
@@ -51,9 +54,11 @@ class Moves:
             for steps, why in unknown.items()
         )
 
-    def _mark_followed(self, live: Session, plan: Sequence[Steps], olds: CustomerRows, news: CustomerRows) -> None:
+    def _mark_followed(
+        self, live: Session, plan: Sequence[Steps], olds: CustomerRows, news: CustomerRows, *, takes_shared: bool
+    ) -> None:
         files = {
-            root: {part.file for rows in (olds, news) for part in rows.schema.parts[root]}
+            root: {part.file for rows in (olds, news) for part in rows.schema.families[root]}
             for root in {steps.table.root for steps in plan}
         }
         if not files:
@@ -63,10 +68,11 @@ class Moves:
         seen = list(_visible(news.session, found))
         for root, own in files.items():
             family, transactions = [it for it in plan if it.table.root == root], only_in(seen, own)
+            by_hand = not takes_shared and news.schema.tables[root].kind != "p"
             for at, other in (("was_at", news), ("became_at", olds)):
                 starts = {it: _places(live, it, at) for it in family}
                 every = [place for each in starts.values() for place in each]
-                rows, _ = follow(transactions, database, every, backwards=other is olds)
+                rows, _ = follow(transactions, database, every, backwards=other is olds, moves_by_hand=by_hand)
                 chosen = {Place.of(file, tid) for file, tid in other.places(root)}
                 moved = set[Place]().union(*{origins for place, origins in rows.items() if place not in chosen})
                 for steps, places in starts.items():

@@ -252,7 +252,8 @@ def _touched(session: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]
     """Returns the tables that the revert reads or writes, and those whose partition keys it evaluates."""
     oids = _oids(plan)
     above = session.texts(f"SELECT pg_partition_ancestors(each)::oid FROM unnest({oid_array(oids)}) AS each")
-    return {*oids, *map(int, above), *linked_tables(keys)}
+    roots = (steps.table.root for steps in plan if steps.family_key)
+    return {*oids, *map(int, above), *roots, *linked_tables(keys)}
 
 
 def _check_owners(present: Present, oids: Collection[int]) -> None:

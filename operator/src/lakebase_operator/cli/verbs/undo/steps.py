@@ -14,7 +14,16 @@ from dataclasses import dataclass, replace
 from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.logins import Confined, as_owner
 from lakebase_operator.cli.verbs.undo.sessions import copy_rows
-from lakebase_operator.cli.verbs.undo.tables import Column, Equality, Table, Unique, read_uniques, text_of
+from lakebase_operator.cli.verbs.undo.tables import (
+    Column,
+    Equality,
+    FamilyKey,
+    Table,
+    Unique,
+    read_family_key,
+    read_uniques,
+    text_of,
+)
 from lakebase_operator.postgres.psql import Session, identifier
 
 IMAGES = 'key text COLLATE "C", image text COLLATE "C", at tid, writer xid, newest tid'
@@ -68,6 +77,7 @@ class Steps:
     """The columns of `--keep-column`."""
     needs_same_parents: bool = False
     """A row may not refer to a row that has taken its parent's key, or to a parent that `is_shared` with another customer."""
+    family_key: FamilyKey | None = None
     counted: Work | None = None
 
     @property
@@ -154,7 +164,8 @@ def why_not_comparable(then: Table, now: Table | None, choices: Choices) -> str:
 def plan_steps(session: Session, then: Table, now: Table, choices: Choices) -> Steps:
     """Returns the steps for a table, still without rows."""
     kept = tuple(it.name for it in now.columns if any(is_named(it, typed) for typed in choices.kept_columns))
-    return Steps(now, tuple(read_uniques(session, now)), then, kept=kept)
+    uniques = tuple(read_uniques(session, now))
+    return Steps(now, uniques, then, kept=kept, family_key=read_family_key(session, now, uniques))
 
 
 def is_named(column: Column, typed: str) -> bool:

@@ -1,12 +1,12 @@
 """What `revert` and `recover` read from the catalogs. All names are quoted, and those of tables have their schema."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from lakebase_operator.api.extension_needs import needs_of
 from lakebase_operator.cli.verbs.undo.choices import Choices
 from lakebase_operator.cli.verbs.undo.hypertables import MEMBERS, OWN_TABLES, read_hypertables
-from lakebase_operator.postgres.psql import Session
+from lakebase_operator.postgres.psql import Session, literal
 
 HIDING_TABLES = """
 pg_class c JOIN pg_roles r ON r.oid = relowner WHERE relrowsecurity AND relforcerowsecurity AND NOT rolsuper AND NOT rolbypassrls
@@ -101,6 +101,18 @@ class Unique:
 
 
 @dataclass(frozen=True)
+class FamilyKey:
+    """A key that is meant for a table and all its children by INHERITS, although no index spans them."""
+
+    root: str
+    unique: Unique
+    is_declared: bool
+    """The root has it. Otherwise only a child has, and each child may number its rows by itself."""
+    is_indexed: bool
+    """Every child has such a key."""
+
+
+@dataclass(frozen=True)
 class ForeignKey:
     """A foreign key as it was declared, without its copies on partitions and chunks."""
 
@@ -166,6 +178,26 @@ def read_uniques(session: Session, table: Table) -> list[Unique]:
         GROUP BY indexrelid, indimmediate, indisprimary ORDER BY indisprimary DESC, indexrelid
     """
     return session.rows(Unique, query)
+
+
+def read_family_key(session: Session, table: Table, uniques: Sequence[Unique]) -> FamilyKey | None:
+    """Returns the key of the table's root, or else its own if the root has those columns. uniques: the table's."""
+    if table.hypertable or table.is_hypertable:
+        return None
+    has_children = f"oid = {table.root} AND relkind = 'r' AND relhassubclass"
+    if not (root := session.texts(f"SELECT oid::regclass FROM pg_class WHERE {has_children}")):
+        return None
+    declared = read_uniques(session, replace(table, oid=table.root))
+    columns = set(session.texts(f"SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = {table.root}"))
+    if not (key := next((it for it in (*declared, *uniques) if it.is_key and columns >= set(it.columns)), None)):
+        return None
+    is_indexed = session.holds(f"""NOT EXISTS (
+        SELECT FROM ({descendants(table.root)}) AS child WHERE oid <> {table.root} AND NOT EXISTS (
+          SELECT FROM pg_index JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0])
+          WHERE indrelid = child.oid AND indisunique AND indisvalid AND indpred IS NULL
+            AND quote_ident(attname) = {literal(key.columns[0])})
+    )""")
+    return FamilyKey(root[0], key, key in declared, is_indexed)
 
 
 def read_foreign_keys(session: Session, oids: Sequence[int]) -> list[ForeignKey]:
