@@ -11,6 +11,8 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from lakebase_operator.api.roles import DeclaredDatabase
+from lakebase_operator.postgres.declare.declared_databases import ensure_database
 from lakebase_testing.clients import Inserters, stored_ids
 from lakebase_testing.environment import TESTED_MAJOR
 from lakebase_testing.local import LocalLakebase
@@ -330,8 +332,18 @@ def test_check_names_the_limits_of_the_lakebase(lakebase: LocalLakebase) -> None
         )
 
 
+SETTINGS_OF_AN_EXTENSION = """
+create table settings (n int); insert into settings values (1); grant select on settings to public;
+alter extension plpgsql add table settings;
+update pg_extension set extconfig = array['settings'::regclass::oid], extcondition = '{""}' where extname = 'plpgsql'
+"""
+
+
 def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -> None:
-    """Regression: each of these passed `check` unnamed, and then stalled the stream, failed a command or changed a result."""
+    """Regression: each of these passed `check` unnamed, and then stalled the stream, failed a command or changed a result.
+
+    `back` left new rows of an extension's table behind, and a changed entry of the manifest opened the outdated copy again.
+    """
     schema = f"""{SMALL};
         create domain document as json; create type pair as (d document[], n int);
         create table papers (d document, n int); create table pairs (p pair, n int); create table words (w varchar[], n int);
@@ -355,6 +367,8 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
         old.run("""
             update papers set n = 2; update pairs set n = 2; update words set n = 2; insert into acknowledged values (1, '');
             insert into latin values (E'\\xff'); select lo_from_bytea(7, 'x'); alter large object 7 owner to shop""")
+        old.run(SETTINGS_OF_AN_EXTENSION)
+        run_inside(lakebase, SETTINGS_OF_AN_EXTENSION)
         way_back = ("finish", "--yes", "--keep-source-current")
         assert "must write to the tables public.acknowledged" in migrate(lakebase, *way_back, check=False)
         old.run("grant insert on acknowledged to shop")
@@ -368,9 +382,14 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
             assert value(connection, "show work_mem") == "5MB"
             libraries = "select array_agg(rolname::text) from pg_roles where rolconfig::text like '%preload%'"
             assert value(connection, libraries) == ["reader"]
+        run_inside(lakebase, "insert into settings values (2)")
+        assert "the rows of public.settings differ" in migrate(lakebase, "back", "--yes", check=False)
+        run_inside(lakebase, "delete from settings where n = 2")
         migrate(lakebase, "back", "--yes")
 
         assert contents(old.server.connect("shop")) == contents(inside(lakebase))
+        with inside(lakebase, "postgres") as admin, pytest.raises(psycopg.Error, match="outdated copy"):
+            ensure_database(DeclaredDatabase(name="shop", owner="shop"), lambda name: inside(lakebase, name), admin)
     for part in (
         "TimeZone = 'Asia/Tokyo'",
         "for session_preload_libraries stay behind",

@@ -15,6 +15,11 @@ from lakebase_operator.postgres.inspect.locales import other_locale
 from lakebase_operator.postgres.inspect.migrations import is_migrated
 
 _DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
+# As `cli/verbs/migrate/pause.py` leaves the side that a move has closed.
+_HAS_MOVED_OUT = """
+SELECT FROM pg_database d JOIN pg_db_role_setting ON (setdatabase, setrole) = (d.oid, 0)
+WHERE datname = %s AND datconnlimit = 0 AND 'default_transaction_read_only=on' = ANY (setconfig)
+"""
 _IS_TEMPLATE = "SELECT 1 FROM pg_database WHERE datname = %s AND datistemplate"
 _SCHEMA_OWNER = "SELECT pg_get_userbyid(nspowner) FROM pg_namespace WHERE nspname = %s"
 _COPY_TIMEOUT = "30min"
@@ -36,6 +41,11 @@ def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connect
         connection.execute(SQL("DROP DATABASE IF EXISTS {}").format(name))
         return
     assert database.owner is not None, "the model demands an owner of a database that is present"
+    if database.connection_limit != 0 and connection.execute(_HAS_MOVED_OUT, [database.name]).fetchone() is not None:
+        raise psycopg.Error(
+            "a migration has closed it, and this entry would open the outdated copy: remove the entry, or open the database "
+            f"with ALTER DATABASE {name.as_string()} RESET default_transaction_read_only"
+        )
     present = connection.execute(_DATABASE_OWNER, [database.name]).fetchone()
     if present != (database.owner,):
         refuse_if_administered(connection, database.owner)

@@ -149,6 +149,7 @@ def move(way: Way, options: Options, agreement: Agreement, when_equal: Callable[
         doubted = {it.name for it in changed}
         tables = [replace(it, is_published=False) if it.name in doubted else it for it in found]
         unstreamed = leftovers.unstreamed(tables, destination, with_jobs=True)
+        leftovers.refuse_unwritable(origin, destination, tables, unstreamed)
         copied = leftovers.copy_leftovers(origin, destination, unstreamed)
         moved = [it for it in tables if it.is_published or it in unstreamed]
         compared = leftovers.compare(origin, destination, moved, copied, options.compare)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from lakebase_operator.cli.verbs.migrate.postponed import UNVALIDATED, Removable
-from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, not_of_extension
+from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, not_of_extension, read_tables
 from lakebase_operator.postgres.psql import Session, literal, shown
 from lakebase_operator.user_messages import CommandFailed, names_text
 
@@ -89,6 +89,20 @@ def unstreamed(tables: Sequence[Table], destination: Session, *, with_jobs: bool
         for it in found
         if not it.is_of_extension or (it.is_readable and destination.holds(is_writable.format(literal(it.name))))
     ]
+
+
+def refuse_unwritable(origin: Session, destination: Session, tables: Sequence[Table], moved: Sequence[Table]) -> None:
+    """Raises: CommandFailed if rows of an extension's table would stay behind, because the destination's user may not write."""
+    if not (left := [it for it in tables if it.is_of_extension and it.is_readable and it not in moved]):
+        return
+    # The rows of a table that cannot be read there have not come from there either, as `check` has said.
+    readable = {it.name for it in read_tables(destination) if it.is_readable}
+    unequal = _differing(origin, destination, [(it, "") for it in left if it.name in readable])
+    if names := [shown(it.name) for it in unequal]:
+        raise CommandFailed(
+            f"the rows of {names_text(names)} differ, and the user of {destination.side} may not write there: "
+            "make them equal, or GRANT ALL on those tables on both sides"
+        )
 
 
 def copy_leftovers(origin: Session, destination: Session, tables: Sequence[Table]) -> list[Table]:
