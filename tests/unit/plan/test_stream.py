@@ -318,6 +318,14 @@ def test_end_of_a_sealed_log_is_committed_by_a_compute_that_reaches_the_safekeep
     world.until("the end is committed", lambda: all(it.commit == it.flush for it in logs))
 
 
+@pytest.mark.parametrize("is_sealed", [False, True])
+def test_replicas_serve_reads_behind_a_fence_but_not_after_a_takeover(*, is_sealed: bool) -> None:
+    """Regression: clients that only read went on getting data that never changed again."""
+    world = fenced_with_unknown_end(is_sealed=is_sealed, replicas=1)
+
+    assert bool(world.host.endpoints.read_only) is not is_sealed
+
+
 def test_end_of_the_log_is_left_to_the_next_writer_without_a_seal() -> None:
     """A new operator changes nothing for a lakebase that has no standby."""
     world = fenced_with_unknown_end(is_sealed=False)

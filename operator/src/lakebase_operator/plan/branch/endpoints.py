@@ -37,6 +37,9 @@ def keep_endpoints(draft: Draft, _log: Log) -> None:
 
 def open_endpoints(draft: Draft, primary: str) -> Endpoints:
     """The endpoints that lead to this primary and to the replicas that serve. Those that drain keep their connections."""
+    if draft.stored.sealed_by:
+        # The data changes only in the standby's region now.
+        return endpoints_for(draft, primary)
     wanted = endpoints_for(draft, primary, _read_only_members(draft, primary))
     return replace(wanted, draining=draining(draft)) if draft.site.local_proxy else wanted
 
