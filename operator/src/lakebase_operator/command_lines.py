@@ -14,6 +14,7 @@ PLUGIN = "kubectl lakebase"
 _OF_THE_HOST = ("up", "down", "ui", "extension", "branch")
 """These verbs never name a branch as their target. All others keep it: a refusal is better than a change of its parent."""
 _PLACEHOLDER = re.compile(r"`\{([a-z][^{}`]*)\}`")
+_EXTENSION_ADD = re.compile(rf"`{LOCAL} (extension add [\w .-]+)`")
 _WITH_VALUE = re.compile(r"(--[a-z-]+=)(.*)", re.DOTALL)
 
 
@@ -59,6 +60,10 @@ class Commands:
             return text
         lacking = rf"`kubectl [^`]*? -n {re.escape(self.namespace)}(?=[ `])(?! --context)"
         return re.sub(lacking, lambda found: f"{found[0]} --context {quote(self.context)}", text)
+
+    def with_directory(self, text: str) -> str:
+        """Adds the target to the advice of `how_to_install`, which cannot know it. The plugin has no such command."""
+        return _EXTENSION_ADD.sub(lambda found: f"`{self(found[1])}`", text) if self.directory else text
 
     @property
     def anywhere(self) -> Self:

@@ -1,6 +1,7 @@
 """A standby that waits, and its promotion, in the simulated world."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -13,6 +14,7 @@ from lakebase_operator.api.bootstrap import Standby
 from lakebase_operator.api.manifest import ManifestError, parse_cluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.stream import BEFORE_MISSING, PLANNED, SealedState
+from lakebase_operator.command_lines import Commands
 from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX
 from lakebase_operator.plan.branch.roles import RETRY_MS
 from lakebase_operator.plan.branch_model import StartKind
@@ -447,11 +449,12 @@ def test_standby_without_a_declared_library_does_not_seal(monkeypatch: pytest.Mo
         return name != "rum"
 
     monkeypatch.setattr(SimulatedSite, "has_library", has_library)
+    monkeypatch.setattr("control_plane.world.Observed", partial(Observed, command=Commands(directory="/west")))
     world = waiting()
     world.declare(databases=[{"name": "shop", "owner": "app", "extensions": [{"name": "rum"}]}])
     world.rounds(10)
 
     world.ask(RequestKind.PROMOTE)
 
-    assert 'lacks the extension "rum": run `lakebase extension add rum`' in refusal(world)
+    assert 'lacks the extension "rum": run `lakebase extension add rum --dir /west`' in refusal(world)
     assert not world.members.stream.sealed_by

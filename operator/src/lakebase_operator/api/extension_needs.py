@@ -203,6 +203,6 @@ def how_to_install(extension: str, major: int, *, option: str = "") -> str:
     """Returns what a person can do about a missing extension; empty if Debian has none of that name."""
     if not (package_of(extension, major) or package_of_library(extension, major)):
         return ""
-    # It needs no target: what it fetches is for all lakebases of the user.
+    # Whoever shows the text adds the target, with `Commands.with_directory`.
     command = Commands()("extension add", extension, *option.split())
     return f"run `{command}`, or on Kubernetes name it in spec.postgres.extensionImages"

@@ -305,7 +305,7 @@ def _note_outcomes(draft: Draft) -> None:
             name = label(entry)
             before = records.pop(name, EntryRecord(entry=name))
             limit = _DATABASE_PROBLEM_CHARACTERS if isinstance(entry, DeclaredDatabase) else MESSAGE_CHARACTERS
-            problem = reply.problems.get(name, "")[:limit]
+            problem = draft.command.with_directory(reply.problems.get(name, ""))[:limit]
             if problem and not before.problem:
                 draft.event("EntryFailed", f"{name}: {problem}", warning=True)
             has_attributes = not problem or isinstance(entry, RotatedRole)

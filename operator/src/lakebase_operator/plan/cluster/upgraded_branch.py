@@ -22,9 +22,8 @@ def make_upgraded(draft: Draft, step: MakeBranch, major: int) -> ListedBranch | 
     if job is not None and job.key != step.branch:
         return NotYet("the job of another upgrade to end")
     if job is not None and job.state is JobState.FAILED:
-        return Impossible(
-            with_cure(job.message.removeprefix("lakebase: "), major) or "its job has ended without a message"
-        )
+        objection = draft.command.with_directory(with_cure(job.message.removeprefix("lakebase: "), major))
+        return Impossible(objection or "its job has ended without a message")
     if job is not None and job.state is JobState.SUCCEEDED:
         # For a branch that is made, the page server only answers with the list.
         return make(draft, step)

@@ -27,7 +27,7 @@ def check(lakebase: Target, person: Person, *, address: str, password_in: str | 
     source, name = read_source(address, _password(lakebase, password_in), database)
     with lakebase.primary_shell() as shell:
         findings = examine(shell, source, own_database(shell), name)
-    _report(person, findings)
+    _report(lakebase, person, findings)
     person.tell(f"No obstacles. `migrate start` would copy {size_text(findings.total_bytes)} into the database {name}.")
 
 
@@ -43,7 +43,7 @@ def start(lakebase: Target, person: Person, *, address: str, password_in: str | 
             _resume(sides, source)
         else:
             findings = examine(sides.shell, source, sides.postgres, name)
-            _report(person, findings)
+            _report(lakebase, person, findings)
             first_copy.begin(sides, source, name, findings, person.now().timestamp())
         if sides.migration.step is Step.PREPARING:
             first_copy.prepare(sides, person)
@@ -264,11 +264,11 @@ def _password(lakebase: Target, password_in: str | None) -> str:
     return "" if password_in is None else lakebase.read_password(password_in).removesuffix("\n").removesuffix("\r")
 
 
-def _report(person: Person, findings: Findings) -> None:
+def _report(lakebase: Target, person: Person, findings: Findings) -> None:
     for note in findings.notes:
         person.tell(f"note: {note}")
     for obstacle in findings.obstacles:
-        person.tell(f"obstacle: {obstacle}")
+        person.tell(f"obstacle: {lakebase.command.with_directory(obstacle)}")
     if findings.obstacles:
         raise CommandFailed(
             "the database cannot be migrated yet, and nothing was changed: fix the obstacles listed above, "

@@ -90,7 +90,7 @@ def keep_waiting(draft: Draft) -> None:
         else:
             state = _take_up(draft, declared, state, request)
     if not (state.promotion or state.seal) and (missing := missing_extension(draft.spec, draft.site)):
-        draft.wait(missing)
+        draft.wait(draft.command.with_directory(missing))
     draft.note(standby=state)
     describe_standby(draft, state)
 
@@ -155,7 +155,7 @@ def _obstacle(draft: Draft, state: StandbyStatus, request: Request) -> str:
         return other_standby_text(state.other_standby)
     if draft.observed.identity_hint or draft.observed.members:
         return "data of an earlier lakebase with this name is still here: give the standby another name"
-    return missing_extension(draft.spec, draft.site)
+    return draft.command.with_directory(missing_extension(draft.spec, draft.site))
 
 
 def _follow_look(draft: Draft, declared: Standby, state: StandbyStatus) -> StandbyStatus:
@@ -313,6 +313,7 @@ def _follow_verification(draft: Draft, declared: Standby, state: StandbyStatus) 
             return state
         state = state.but(verification_resume=found[1].split('"')[3] if found else "")
     state = state.but(is_verification_due=False)
-    problem = (job.message or "the job failed without a message") if job.state is JobState.FAILED else ""
+    said = draft.command.with_directory(job.message)
+    problem = (said or "the job failed without a message") if job.state is JobState.FAILED else ""
     draft.event("ProofFailed" if problem else "BackupProven", problem or "the stream is sound", warning=bool(problem))
     return state.but(verification_ms=draft.observed.now_ms, verification_problem=problem[:REASON_CHARACTERS])
