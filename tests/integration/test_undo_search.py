@@ -1,21 +1,31 @@
-"""`psql --at` and `history --table`, with which a person finds a mistake, on one lakebase."""
+"""How a person finds a mistake with `psql --at` and `history --table`, and how `revert` finds its rows, on one lakebase."""
 
 import json
 import subprocess
 from collections.abc import Iterator
+from dataclasses import astuple
 from datetime import datetime
 from typing import Any
 
+import psycopg
 import pytest
 from psycopg import Connection
 
 import lakebase as api
+from lakebase_operator.cli.local.target import LocalTarget
+from lakebase_operator.cli.verbs.history import search
+from lakebase_operator.cli.verbs.past_wal import PastWal
+from lakebase_operator.cli.verbs.undo.written import blocks_in_log
 from lakebase_operator.command_lines import Commands
+from lakebase_operator.platform.history.xid_and_restore_point import find_commit
+from lakebase_testing import mistakes
 from lakebase_testing.local import LocalLakebase
-from lakebase_testing.postgres import value
+from lakebase_testing.postgres import number, value
 from lakebase_testing.undoing import (
+    GUARD,
     commit,
     empty_application,
+    rows,
     stored,
     superuser,
     tidy_lakebase,
@@ -167,3 +177,111 @@ def test_history_of_a_table_filters_by_key_and_by_rows(lakebase: LocalLakebase, 
     assert [str(it.transaction) for it in database.history("t", since=moment).entries] == [deleted]
     with pytest.raises(api.Error, match='--key: invalid input syntax for type uuid: "7"'):
         listed(key={"tag": 7})
+    commit(app, "ALTER TABLE t ADD state text DEFAULT 'new'")
+    with pytest.raises(api.Error, match="rows from before the column state was added"):
+        listed(key={"state": "new"})
+
+
+# Every comparison of two keys draws a number from the sequence `comparisons`.
+COUNTED_KEYS = """
+CREATE SEQUENCE comparisons;
+CREATE FUNCTION compare(int, int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+  AS $$ BEGIN PERFORM nextval('public.comparisons'); RETURN btint4cmp($1, $2); END $$;
+CREATE FUNCTION same(int, int) RETURNS bool IMMUTABLE LANGUAGE plpgsql COST 1
+  AS 'BEGIN RETURN public.compare($1, $2) = 0; END';
+CREATE FUNCTION less(int, int) RETURNS bool IMMUTABLE RETURN compare($1, $2) < 0;
+CREATE OPERATOR === (LEFTARG = int, RIGHTARG = int, FUNCTION = same, COMMUTATOR = ===,
+  RESTRICT = eqsel, JOIN = eqjoinsel, MERGES);
+CREATE OPERATOR <<< (LEFTARG = int, RIGHTARG = int, FUNCTION = less);
+CREATE OPERATOR CLASS counted FOR TYPE int USING btree AS OPERATOR 1 <<<, OPERATOR 3 ===, FUNCTION 1 compare(int, int);
+CREATE TABLE p (id int NOT NULL); CREATE UNIQUE INDEX ON p (id counted);
+CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p (id))
+"""
+
+
+def test_foreign_key_without_an_index_takes_no_quadratic_work(lakebase: LocalLakebase, app: Connection) -> None:
+    """Regression: the last check compared every parent with every child, which took hours for a million rows."""
+    count = 1000
+    with superuser(lakebase) as admin:
+        commit(
+            admin, COUNTED_KEYS, f"INSERT INTO p SELECT generate_series(1, {count}); INSERT INTO c SELECT id, id FROM p"
+        )
+        xid = commit(admin, f"TRUNCATE p CASCADE; INSERT INTO p SELECT -generate_series(1, {count})")
+        commit(admin, "INSERT INTO c VALUES (-1, -1)")
+        before = number(admin, "SELECT last_value FROM comparisons")
+
+        stored(lakebase).command("revert", xid, "--apply", "--skip-conflicts")
+
+        assert number(admin, "SELECT last_value FROM comparisons") - before < count * count / 2
+        assert (
+            rows(admin, "SELECT count(*), min(id) FROM p UNION ALL SELECT count(*), min(id) FROM c")
+            == [(count + 1, -1)] * 2
+        )
+
+
+@pytest.mark.promise("A revert takes back one transaction, and keeps all others")
+@pytest.mark.soak
+def test_revert_finds_the_blocks_of_an_unvacuumed_table_in_the_wal(lakebase: LocalLakebase, app: Connection) -> None:
+    """The table has a block for each row, and too many for the visibility map to be the shorter way."""
+    commit(app, mistakes.wide_table("wide", 1500))
+    present = rows(app, "TABLE wide ORDER BY id")
+    xid = commit(
+        app,
+        "UPDATE wide SET v = 'wrong' WHERE id = 7; SAVEPOINT a; DELETE FROM wide WHERE id = 700",
+        "SAVEPOINT b; DELETE FROM wide WHERE id = 800; ROLLBACK TO b; DELETE FROM wide WHERE id = 1400",
+    )
+    database = number(app, "SELECT oid FROM pg_database WHERE datname = 'app'")
+    target = LocalTarget(stored(lakebase).directory)
+    end, _ = search(target.page_servers, lambda servers: find_commit(servers, int(xid)))
+    with target.primary_shell() as shell, PastWal(shell) as wal:
+        blocks = blocks_in_log(wal, end, database, 1 << 30)
+
+    errors = lakebase.command("revert", xid, "--apply").stderr
+
+    assert blocks == {number(app, "SELECT pg_relation_filenode('wide')"): {7, 700, 1400}}
+    assert "WAL" not in errors
+    assert rows(app, "TABLE wide ORDER BY id") == present
+
+
+def test_customer_goes_back_on_a_branch_by_indexes_and_as_the_owner(lakebase: LocalLakebase, app: Connection) -> None:
+    """The moment is in the parent's history. Since then, a table was renamed, a row changed hands, and partitions were merged."""
+    commit(
+        app,
+        GUARD,
+        "CREATE TABLE big (id int PRIMARY KEY, tenant_id int, n int); CREATE INDEX ON big (tenant_id, (n + guard()))",
+        "CREATE TABLE parts (id int PRIMARY KEY, big int REFERENCES big); CREATE INDEX ON parts (big)",
+        "INSERT INTO big SELECT n, n / 10, 0 FROM generate_series(1, 5000) n; INSERT INTO parts SELECT id, id FROM big",
+        "CREATE TABLE logs (tenant_id int) PARTITION BY LIST (tenant_id); CREATE TABLE old PARTITION OF logs FOR VALUES IN (7)",
+        "INSERT INTO logs VALUES (7); ANALYZE big, parts",
+        "ALTER TABLE big ENABLE ROW LEVEL SECURITY; CREATE POLICY nobody ON big USING (false)",
+    )
+    expected = rows(app, "SELECT * FROM big JOIN parts ON big = big.id ORDER BY 1")
+    xid = commit(app, "DELETE FROM parts WHERE big = 70; UPDATE big SET tenant_id = 8, n = 1 WHERE id = 71")
+    commit(
+        app,
+        "INSERT INTO big VALUES (0, 7); ALTER TABLE parts RENAME TO pieces; CREATE TABLE fresh AS SELECT 7 AS tenant_id",
+    )
+    commit(app, "DROP TABLE old; CREATE TABLE new PARTITION OF logs DEFAULT; INSERT INTO logs VALUES (7)")
+    scans = "SELECT sum(seq_tup_read) FROM pg_stat_user_tables WHERE relname IN ('big', 'pieces')"
+    others = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'lakebase undo'"
+
+    with (
+        api.local(stored(lakebase).directory.root).branch() as branch,
+        psycopg.connect(branch.dsn, autocommit=True) as copy,
+    ):
+        before = value(copy, scans)
+        outcome = branch.revert_rows(
+            "tenant_id = 7 + guard()", before=int(xid), with_shared=True, apply=True, skip_conflicts=True
+        )
+
+        wait_for("the command's sessions to report their statistics", lambda: not number(copy, others))
+        assert value(copy, scans) == before
+        assert rows(copy, "SELECT * FROM big JOIN pieces ON big = big.id ORDER BY 1") == expected
+        assert rows(copy, "SELECT (SELECT count(*) FROM big), * FROM logs, fresh") == [(5000, 7, 7)]
+        assert rows(copy, f"SELECT reason FROM {outcome.schema}.conflicts") == [
+            ("it may have moved here from public.old, which is no longer a partition",)
+        ]
+    assert {("public.fresh", "created since"), ("public.old", "dropped since")} <= set(
+        map(astuple, outcome.other_tables)
+    )
+    assert number(app, "SELECT count(*) FROM big") == 5001

@@ -106,6 +106,7 @@ def read_key(session: Session, table: int, typed: Sequence[str]) -> RowKey:
         if columns[0].name in values:
             raise CommandFailed(f"--key: give only one value for the column {readable(columns[0].name)}")
         values[columns[0].name] = _stored(session, columns[0], value)
+        _refuse_unstored(session, table, columns[0], values[columns[0].name])
     return RowKey(values, layouts)
 
 
@@ -130,6 +131,19 @@ def stored_values(version: bytes, columns: Sequence[StoredColumn]) -> dict[str, 
         values[column.name] = value.rstrip(b" ") if column.type == "bpchar" else value
         at += length
     return values
+
+
+def _refuse_unstored(session: Session, table: int, column: StoredColumn, value: bytes) -> None:
+    """ADD COLUMN keeps its default in the catalog, and not in the existing rows. Raises: CommandFailed for that value."""
+    defaults = session.texts(f"""
+        SELECT DISTINCT array_to_string(attmissingval, '') FROM pg_attribute
+        WHERE atthasmissing AND attname = {literal(column.name)} AND attrelid IN ({descendants(table)})
+    """)
+    if any(_stored(session, column, "'" + it.replace("'", "''") + "'") == value for it in defaults):
+        raise CommandFailed(
+            f"--key: rows from before the column {readable(column.name)} was added have this value without storing it, "
+            "and would be missed: search by another column"
+        )
 
 
 def _stored(session: Session, column: StoredColumn, value: str) -> bytes:
