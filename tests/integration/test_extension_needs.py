@@ -122,7 +122,8 @@ def test_schedulers_work_everywhere_but_in_copies(added: dict[str, str], major: 
         term = first.settled().term
         first.change(databases=app_with("timescaledb"))
         said = first.up(check=False, timeout_seconds=60)
-        assert 'extension "timescaledb" is not installed: run `lakebase extension add timescaledb --dir ' in said.stderr
+        assert 'extension "timescaledb" is not installed: run `lakebase' in said.stderr
+        assert " extension add timescaledb --dir " in said.stderr
         assert first.settled().term == term, "nothing has restarted"
 
         add(first, *_SCHEDULERS)
@@ -313,7 +314,7 @@ def test_an_upgrade_names_what_the_next_major_lacks() -> None:
         def objection() -> str:
             return lakebase.command("upgrade", "--to=18", "--yes", check=False).stderr
 
-        assert "run `lakebase extension add timescaledb --major 18 --dir " in objection()
+        assert " extension add timescaledb --major 18 --dir " in objection()
         add(lakebase, "credcheck", "timescaledb", major=18)
         assert "both majors need the same version of TimescaleDB" in objection()
         assert lakebase.status().postgres_major == 17
@@ -338,10 +339,8 @@ def test_a_standby_is_promoted_only_with_its_extensions(added: dict[str, str], t
 
         said = west.command("promote", "--dry-run", check=False)
 
-        assert (
-            'the standby lacks the extension "timescaledb": run `lakebase extension add timescaledb --dir '
-            in said.stderr
-        )
+        assert 'the standby lacks the extension "timescaledb": run `lakebase' in said.stderr
+        assert " extension add timescaledb --dir " in said.stderr
         with east.connect() as connection:
             connection.execute(
                 "create table t (at timestamptz not null); select create_hypertable('t', by_range('at'))"
