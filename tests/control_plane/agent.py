@@ -7,6 +7,7 @@ from control_plane.acceptor import LEASE_MS, START_LSN, Acceptor, Entry, Refused
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import Configuration
 from lakebase_operator.plan.core.quorum import is_majority
+from lakebase_operator.plan.operations.failover.step_types import LogEnd
 from lakebase_operator.plan.reports import ComputeReport, ComputeRole
 
 
@@ -31,6 +32,7 @@ class Agent:
     term: int = 0
     """The granted term; durable. So is the floor: the agent never accepts a term at or below it again."""
     floor: int = 0
+    least_end: LogEnd | None = None
     attempt: int = 0
     role: ComputeRole = ComputeRole.NONE
     state: str = "starting"
@@ -113,20 +115,21 @@ class Agent:
     def kill(self, now: int, *, lose_disk: bool = False) -> None:
         """Kills agent and PostgreSQL."""
         self.running, self.frozen, self.since_ms, self.leaves_at_ms = False, False, now, None
-        # A clean stop has begun with the removal of the grant.
-        self.term = 0 if self.state == "stopping" else self.term
+        if self.state == "stopping" or self.least_end:
+            # The grant is not on the disk.
+            self.term, self.least_end = 0, None
         self._drop("ended")
         if lose_disk:
             self.term, self.floor, self.attempt, self.disk = 0, 0, 0, ""
 
-    def grant(self, term: int, writer: str, predecessor_ended: bool) -> None:
+    def grant(self, term: int, writer: str, predecessor_ended: bool, least_end: LogEnd | None = None) -> None:
         """Accepts a term that a majority of the safekeepers was fenced to."""
         if writer != self.writer:
             raise Refused("other_writer")
         if term < self.term or term <= self.floor:
             raise Refused("stale_term")
         if term > self.term:
-            self.term, self.attempt, self.predecessor_ended = term, 0, False
+            self.term, self.attempt, self.predecessor_ended, self.least_end = term, 0, False, least_end
             if self.role is ComputeRole.PRIMARY:
                 self._drop("electing")
             self.state, self.end_of_log = "electing", None
@@ -200,6 +203,8 @@ class Agent:
         if not is_majority(self.configuration, [voter.disk for voter in voters]):
             return
         best = max(voters, key=lambda voter: voter.position)
+        if self.least_end and LogEnd(*best.position[0], Lsn(best.flush)) < self.least_end:
+            return
         self.entries, self.commit = list(best.entries), max(voter.commit for voter in voters)
         for voter in voters:
             voter.elect(self.ballot, self.entries)

@@ -53,8 +53,6 @@ class Members:
         """Pairs of a compute and a safekeeper."""
         self.held: set[str] = set()
         """Members whose machines stay down: the platform does not start them."""
-        self.set_back: set[str] = set()
-        """Safekeepers whose disks a test has set back."""
         self.fills_unlogged = False
         """Whether new computes have unlogged rows as primaries."""
         self.broken: set[str] = set()

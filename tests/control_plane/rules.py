@@ -149,7 +149,7 @@ class Rules:
                         raise Violation(f"{name} is removed, but is granted")
                     if loop.status.is_storage_asleep and name in self.members.page_servers:
                         self._judge_storage_sleep(loop, self.members.page_servers[name])
-                case StopMember(name) if name not in self.members.set_back and any(
+                case StopMember(name) if any(
                     it.role in (Role.COMPUTE, Role.PAGE_SERVER) for it in observed.members.values()
                 ):
                     raise Violation(f"{name} is stopped beside a compute or a page server")

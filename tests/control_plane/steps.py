@@ -218,7 +218,7 @@ class Steps:
         match step:
             case Grant():
                 is_new = step.term != agent.term
-                agent.grant(step.term, step.writer, step.predecessor_ended)
+                agent.grant(step.term, step.writer, step.predecessor_ended, step.least_end)
                 if is_new:
                     self.rules.writers.judge_grant(agent.branch, step, grants_seen)
             case Demote():

@@ -25,6 +25,7 @@ from lakebase_operator.api.status import Configuration, Identity
 from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch
 from lakebase_operator.plan.client_model import ActivityReport, RecentUse, Sessions
 from lakebase_operator.plan.model import CreateLog, DemoteReply, FenceReply, ShardAddress
+from lakebase_operator.plan.operations.failover.step_types import LogEnd
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap
 from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.operations.sizes.step_types import Usage
@@ -286,9 +287,11 @@ class ComputeAgent(AdminClient):
         reply = await self._call("POST", "/v1/usage", replies.Usage, body)
         return Usage(reply.cpu_us, reply.cpu_wait_us or 0, reply.unreclaimable_bytes, reply.working_set_bytes or 0)
 
-    async def grant(self, term: int, writer: str, predecessor_ended: bool) -> None:
+    async def grant(self, term: int, writer: str, predecessor_ended: bool, least_end: LogEnd | None = None) -> None:
         """`POST /v1/grant`. Raises: CallFailed."""
-        body = {"term": term, "writer": writer, "predecessor_ended": predecessor_ended}
+        body: dict[str, object] = {"term": term, "writer": writer, "predecessor_ended": predecessor_ended}
+        if least_end is not None:
+            body["least_end"] = {**asdict(least_end), "lsn": format_lsn(least_end.lsn)}
         await self._call("POST", "/v1/grant", Reply, body)
 
     async def demote(self, term: int, *, cleanly: bool = False) -> DemoteReply:

@@ -13,7 +13,7 @@ from lakebase_operator.plan.model import RequestKind
 REVERTED, LAGGING, WHOLE = "demo-sk-0", "demo-sk-1", "demo-sk-2"
 
 
-def set_back_unseen(world: World, loop: Loop) -> int:
+def set_back_unseen(world: World, loop: Loop, *, keeps_grant: bool = False) -> int:
     """Sets a disk back behind commits that no operator has seen, and that only `WHOLE` has then, which is down like the primary.
 
     Returns the end of the log.
@@ -30,13 +30,12 @@ def set_back_unseen(world: World, loop: Loop) -> int:
     del ingested[count:]
     end = reverted.acceptors[branch].flush
     for grant in loop.status.computes:
-        world.agents[grant.name].kill(world.now, lose_disk=True)
+        world.agents[grant.name].kill(world.now, lose_disk=not keeps_grant)
     for name in (REVERTED, WHOLE):
         world.safekeepers[name].stop()
     world.members.held |= {REVERTED, WHOLE}
     world.rounds(2)
     reverted.acceptors[branch] = snapshot
-    world.members.set_back.add(REVERTED)
     world.members.held.remove(REVERTED)
     for name in (REVERTED, LAGGING):
         world.safekeepers[name].start(world.now)
@@ -50,30 +49,45 @@ def members_of(world: World) -> list[int]:
     return [member.member for member in world.status.membership.members]
 
 
+def bring_back_whole(world: World, loop: Loop) -> None:
+    """Starts `WHOLE`, and lets the computes reach it only long after the operator. No election may succeed until then."""
+    before = loop.status.failovers
+    world.members.links_cut = {(grant.name, WHOLE) for grant in loop.status.computes}
+    world.members.held.clear()
+    world.safekeepers[WHOLE].start(world.now)
+    world.rounds(20)
+    assert loop.status.failovers == before
+    world.members.links_cut = set()
+    world.converge()
+
+
 @pytest.mark.long
-def test_election_waits_for_the_others_and_is_held_without_the_set_back_one() -> None:
-    """The new writer takes the first majority that answers, so the safekeeper must not even run."""
+@pytest.mark.parametrize("keeps_grant", [False, True])
+def test_election_waits_for_the_log_of_the_others(keeps_grant: bool) -> None:
+    """A writer would take the first majority that answers. Regression: one that restarted in its own term did."""
     world = serving(compute={"replicas": 0})
-    end, before = set_back_unseen(world, world.host), world.status.failovers
+    end, before = set_back_unseen(world, world.host, keeps_grant=keeps_grant), world.status.failovers
     world.rounds(60, ticks=4)
     assert (world.status.failovers, bool(world.status.reason("SafekeeperSetBack"))) == (before, True)
 
-    world.members.held.clear()
-    world.safekeepers[WHOLE].start(world.now)
-    world.until("stopped", lambda: world.safekeepers[REVERTED].is_stopped)
-    assert world.status.failovers == before
-    world.converge()
+    bring_back_whole(world, world.host)
 
     assert world.status.failovers[-len(before) - 1].end_of_log == f"0/{end:X}"
     assert (members_of(world), world.status.holds("Degraded")) == ([2, 3, 4], False)
 
 
 @pytest.mark.long
-def test_person_may_go_on_without_the_others_and_is_promised_nothing() -> None:
-    """The third safekeeper may be gone for good."""
+@pytest.mark.parametrize("was_granted", [False, True])
+def test_person_may_go_on_without_the_others_and_is_promised_nothing(was_granted: bool) -> None:
+    """The third safekeeper may be gone for good, also after its answer to the fence."""
     world = serving(compute={"replicas": 0})
     set_back_unseen(world, world.host)
     world.rounds(60, ticks=4)
+    if was_granted:
+        world.members.links_cut = {(world.status.primary, WHOLE)}
+        world.safekeepers[WHOLE].start(world.now)
+        world.until("granted", lambda: world.agents[world.status.primary].term == world.status.term)
+        world.safekeepers[WHOLE].stop()
     # The rules that judge the world allow no loss, not even an accepted one.
     world.rules.writers.forget_commits()
 
@@ -85,17 +99,18 @@ def test_person_may_go_on_without_the_others_and_is_promised_nothing() -> None:
 
 
 @pytest.mark.long
-def test_branch_waits_too() -> None:
-    """The lakebase's own log may show nothing."""
+def test_branch_waits_too_and_needs_no_person() -> None:
+    """The lakebase's own log may show nothing. Regression: the failover went on only if a person stopped the safekeeper."""
     world = serving()
     branch = world.declare_branch("dev")
     world.converge()
-    set_back_unseen(world, branch)
-    before = branch.status.failovers
-
+    end, before = set_back_unseen(world, branch), branch.status.failovers
     world.rounds(60, ticks=4)
-
     assert (branch.status.failovers, bool(branch.status.reason("SafekeeperSetBack"))) == (before, True)
+
+    bring_back_whole(world, branch)
+
+    assert branch.status.failovers[-len(before) - 1].end_of_log == f"0/{end:X}"
 
 
 def set_back_beside_the_primary(world: World) -> None:

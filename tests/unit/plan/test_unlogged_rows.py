@@ -1,6 +1,6 @@
 """A planned change of the primary keeps unlogged rows: the primary stops before the fence, and only when it can save them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import pytest
 
@@ -12,9 +12,9 @@ from lakebase_operator.plan.branch.unlogged_rows import STOP_MS_MAX
 from lakebase_operator.plan.model import RequestKind
 
 
-def with_rows(**spec: object) -> tuple[World, Agent]:
+def with_rows(compute: Mapping[str, object] | None = None) -> tuple[World, Agent]:
     """A lakebase whose primary has unlogged rows, and that primary."""
-    world = serving(**spec)
+    world = serving(compute=compute or {"replicas": 1})
     primary = world.agents[world.status.primary]
     primary.fills_unlogged = True
     return world, primary

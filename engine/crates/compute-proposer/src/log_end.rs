@@ -6,7 +6,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use consensus::{Configuration, Grant, HEARTBEAT_INTERVAL};
+use consensus::{Configuration, Grant, HEARTBEAT_INTERVAL, LogEnd};
 use driver::{now, oneshot, start_core};
 use pgtypes::{Incarnation, Lsn, Term, WriterId};
 use prometheus_client::registry::Registry;
@@ -57,7 +57,8 @@ async fn elect(
     let view = Arc::new(ProposerView::default());
     let metrics = ProposerMetrics::register(&mut Registry::default(), view.clone());
     let context = SessionContext { greeting, on_event: Arc::new(|_, _| {}), view: view.clone(), metrics };
-    let session = Session::start(0, context, Grant { term, writer: WriterId::default() }, incarnation, members, false);
+    let grant = Grant { term, writer: WriterId::default() };
+    let session = Session::start(0, context, grant, incarnation, members, false, LogEnd::default());
     let deadline = now().after(ELECTION_LIMIT);
     let result = loop {
         let end = view.commit_lsn();

@@ -23,7 +23,7 @@ use std::{
 
 use compute_postgres::{KillSwitch, SharedArea, SharedBlocks};
 use consensus::{
-    ANNOUNCE_DELAY, Configuration, Grant, Proposer, ProposerCommand, TimelineHistory, Trouble,
+    ANNOUNCE_DELAY, Configuration, Grant, LogEnd, Proposer, ProposerCommand, TimelineHistory, Trouble,
     message::{AcceptorMessage, AcceptorStatus, Append, ProposerMessage, Refusal, Refused},
 };
 use driver::{Event, now};
@@ -61,6 +61,8 @@ pub enum SessionCommand {
         /// Whether the operator has proven that all earlier writers have ended and answer no client any more: then their leases
         /// need not expire first.
         predecessor_ended: bool,
+        /// No worse log is elected, nor one without the commits of the last session, if that had this term.
+        least_end: LogEnd,
     },
     /// The operator has now proven that all writers before `term` have ended; see `predecessor_ended`.
     PredecessorsEnded {
@@ -177,6 +179,11 @@ struct Wal {
 }
 
 impl Session {
+    /// What a later session in `term` has to reach. Another term may give commits up, if a person accepts that.
+    pub fn least_end_in(&self, term: Term) -> LogEnd {
+        if term == self.grant.term { self.state.borrow().proposer.least_end() } else { LogEnd::default() }
+    }
+
     /// Begins an election.
     pub fn start(
         number: u64,
@@ -185,8 +192,9 @@ impl Session {
         incarnation: Incarnation,
         configuration: Configuration,
         predecessor_ended: bool,
+        least_end: LogEnd,
     ) -> Rc<Self> {
-        let mut proposer = Proposer::new(grant, incarnation, configuration);
+        let mut proposer = Proposer::new(grant, incarnation, configuration).reaching(least_end);
         if predecessor_ended {
             proposer.handle_predecessors_ended();
         }

@@ -59,8 +59,9 @@ async fn run(
     let mut current: Option<Rc<Session>> = None;
     while let Some(command) = commands.next().await {
         match command {
-            SessionCommand::Elect { session, grant, incarnation, configuration, predecessor_ended } => {
+            SessionCommand::Elect { session, grant, incarnation, configuration, predecessor_ended, mut least_end } => {
                 if let Some(earlier) = current.take() {
+                    least_end = least_end.max(earlier.least_end_in(grant.term));
                     earlier.end();
                 }
                 current = Some(Session::start(
@@ -70,6 +71,7 @@ async fn run(
                     incarnation,
                     configuration,
                     predecessor_ended,
+                    least_end,
                 ));
             }
             SessionCommand::PredecessorsEnded { term } => {

@@ -46,7 +46,7 @@ use compute_postgres::{
     restore::RestoreError,
 };
 use compute_proposer::{ElectedEvent, ProposerThread, SessionCommand, SessionEvent, ThreadEnded};
-use consensus::Grant;
+use consensus::{Grant, LogEnd};
 use identity::Tls;
 use pgtypes::{Ballot, Incarnation, Lsn, PgMajor, PgTimeline, SystemId, Term, WriterId};
 use vfs_abi::Written;
@@ -278,6 +278,8 @@ pub struct Agent {
     status: Status,
     metrics: Metrics,
     grant: Option<Grant>,
+    /// What the log has to reach under that grant.
+    least_end: Option<LogEnd>,
     /// The last term in which this writer was fenced or demoted.
     fenced_term: Option<u64>,
     /// The term for which the operator has proven that all earlier writers have ended and answer no client any more.
@@ -331,6 +333,7 @@ impl Agent {
             status,
             metrics,
             grant,
+            least_end: None,
             fenced_term: None,
             predecessors_ended: None,
             term_found: grant.map(|grant| grant.term.0),
@@ -435,8 +438,8 @@ impl Agent {
                 return Ok(None);
             }
             match self.next_event(None) {
-                Some(Event::Request(Request::Grant { grant, predecessor_ended, reply })) => {
-                    let answer = self.take_grant(grant, predecessor_ended);
+                Some(Event::Request(Request::Grant { grant, predecessor_ended, least_end, reply })) => {
+                    let answer = self.take_grant(grant, predecessor_ended, least_end);
                     let taken = answer.is_ok();
                     let _receiver_gone = reply.send(answer);
                     if taken {
@@ -533,6 +536,7 @@ impl Agent {
             incarnation,
             configuration: self.settings.config.members(),
             predecessor_ended: self.predecessors_ended == Some(grant.term.0),
+            least_end: self.least_end.unwrap_or_default(),
         })?;
         Ok(())
     }
@@ -713,8 +717,8 @@ impl Agent {
     /// Handles an event that the present step does not wait for.
     fn handle_other_event(&mut self, event: Event) {
         match event {
-            Event::Request(Request::Grant { grant, predecessor_ended, reply }) => {
-                let answer = self.take_grant(grant, predecessor_ended);
+            Event::Request(Request::Grant { grant, predecessor_ended, least_end, reply }) => {
+                let answer = self.take_grant(grant, predecessor_ended, least_end);
                 let _receiver_gone = reply.send(answer);
             }
             Event::Request(Request::Demote { term, reply, .. }) => self.demote_at_once(term, reply),
@@ -726,7 +730,12 @@ impl Agent {
         }
     }
 
-    fn take_grant(&mut self, grant: Grant, predecessor_ended: bool) -> Result<(), GrantRefused> {
+    fn take_grant(
+        &mut self,
+        grant: Grant,
+        predecessor_ended: bool,
+        least_end: Option<LogEnd>,
+    ) -> Result<(), GrantRefused> {
         let own = self.settings.config.writer;
         let granted = grant.term.0;
         if grant.writer != own {
@@ -744,9 +753,11 @@ impl Agent {
             }
             Some(known) if known == grant => {}
             _ => {
-                self.data_dir.write_grant(grant).map_err(|error| GrantRefused::NotKept(error.to_string()))?;
+                // The file has no room for `least_end`, so after a restart the agent must be given such a grant again.
+                let kept = least_end.map_or_else(|| self.data_dir.write_grant(grant), |_| self.data_dir.remove_grant());
+                kept.map_err(|error| GrantRefused::NotKept(error.to_string()))?;
                 tracing::info!(term = granted, "granted");
-                self.grant = Some(grant);
+                (self.grant, self.least_end) = (Some(grant), least_end);
             }
         }
         if predecessor_ended && self.predecessors_ended != Some(granted) && self.term_found != Some(granted) {

@@ -11,10 +11,10 @@ use axum::{
     routing::{get, post, put},
 };
 use compute_postgres::{Activity, ActivityReader};
-use consensus::Grant;
+use consensus::{Grant, LogEnd};
 use driver::oneshot;
 use identity::{Call, Caller};
-use pgtypes::{LogId, Lsn, Term};
+use pgtypes::{Attempt, Ballot, LogId, Lsn, Term};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +85,8 @@ pub enum Request {
         grant: Grant,
         /// Whether all earlier writers have ended and answer no client any more.
         predecessor_ended: bool,
+        /// No worse log may be elected.
+        least_end: Option<LogEnd>,
         reply: oneshot::Sender<Result<(), GrantRefused>>,
     },
     /// End this writer's term, if it is the given one or an earlier one.
@@ -184,6 +186,22 @@ struct GrantBody {
     writer: String,
     #[serde(default)]
     predecessor_ended: bool,
+    least_end: Option<LogEndBody>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LogEndBody {
+    term: u64,
+    attempt: u32,
+    lsn: String,
+}
+
+impl LogEndBody {
+    fn parse(&self) -> Result<LogEnd, ApiError> {
+        let lsn = self.lsn.parse().map_err(|e| ApiError::bad_request(format!("least_end.lsn: {e}")))?;
+        Ok(LogEnd { ballot: Ballot { term: Term(self.term), attempt: Attempt(self.attempt) }, lsn })
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -210,8 +228,9 @@ async fn take_grant(State(shared): State<Shared>, body: Unread) -> Result<Respon
         return Err(ApiError::bad_request("term: must be above 0"));
     }
     let grant = Grant { term: Term(body.term), writer };
+    let least_end = body.least_end.as_ref().map(LogEndBody::parse).transpose()?;
     let (reply, answer) = oneshot::channel();
-    (shared.ask)(Request::Grant { grant, predecessor_ended: body.predecessor_ended, reply });
+    (shared.ask)(Request::Grant { grant, predecessor_ended: body.predecessor_ended, least_end, reply });
     match answer.await {
         Ok(Ok(())) => Ok(Json(serde_json::json!({"term": body.term, "writer": body.writer})).into_response()),
         Ok(Err(refused)) => {

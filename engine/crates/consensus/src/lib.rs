@@ -30,8 +30,8 @@ pub use durability::Released;
 pub use history::{TermEntry, TermHistory, TimelineHistory};
 pub use planted::Bug;
 pub use proposer::{
-    ANNOUNCE_DELAY, APPEND_BYTES_MAX, FIRST_IN_FLIGHT_BYTES, Grant, HEARTBEAT_INTERVAL, IN_FLIGHT_BYTES_MAX, Proposer,
-    ProposerCommand, RETRY_DELAY, RETRY_DELAY_MAX, SILENCE_MAX, Trouble,
+    ANNOUNCE_DELAY, APPEND_BYTES_MAX, FIRST_IN_FLIGHT_BYTES, Grant, HEARTBEAT_INTERVAL, IN_FLIGHT_BYTES_MAX, LogEnd,
+    Proposer, ProposerCommand, RETRY_DELAY, RETRY_DELAY_MAX, SILENCE_MAX, Trouble,
 };
 
 /// Length of the read lease that an acceptor promises with each answer to the writer. Until it ends, no later writer reports a

@@ -57,6 +57,15 @@ pub struct Grant {
     pub writer: WriterId,
 }
 
+/// Where a log ends, in the order by which an election finds the best log.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct LogEnd {
+    /// The last ballot that the log has reached.
+    pub ballot: Ballot,
+    /// End of its last record.
+    pub lsn: Lsn,
+}
+
 /// The WAL on the local disk.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Local {
@@ -110,6 +119,8 @@ pub struct Proposer {
     /// When the next attempt begins, if the present one was refused.
     next_attempt_at: Option<Instant>,
     next_attempt_delay: Duration,
+    /// No worse log is elected: see [`Proposer::reaching`].
+    least_end: LogEnd,
     election: Option<Election>,
     /// X, the end of the log at the election, is committed.
     decided: bool,
@@ -158,6 +169,7 @@ impl Proposer {
             ballot: None,
             next_attempt_at: None,
             next_attempt_delay: Duration::ZERO,
+            least_end: LogEnd::default(),
             election: None,
             decided: false,
             start: None,
@@ -186,6 +198,13 @@ impl Proposer {
     #[must_use]
     pub fn keeping(self, entries_kept: NonZeroUsize) -> Proposer {
         Proposer { entries_kept, ..self }
+    }
+
+    /// Waits for more votes while the best log is worse than `least_end`. An acceptor whose disk was set back has forgotten WAL that
+    /// it acknowledged, so a majority with it may lack commits.
+    #[must_use]
+    pub fn reaching(self, least_end: LogEnd) -> Proposer {
+        Proposer { least_end, ..self }
     }
 
     /// Records a proof that no process of an earlier writer exists any more. The leases promised to those writers protect no
@@ -223,6 +242,12 @@ impl Proposer {
     /// End of the WAL that is committed and reported as such; [`Lsn::INVALID`] before the election.
     pub fn commit_lsn(&self) -> Lsn {
         self.commit_lsn
+    }
+
+    /// What the log of a later election in this term must reach, as far as this proposer knows.
+    pub fn least_end(&self) -> LogEnd {
+        let committed = self.ballot.filter(|_| self.decided).map(|ballot| LogEnd { ballot, lsn: self.commit_lsn });
+        self.least_end.max(committed.unwrap_or_default())
     }
 
     /// No other writer reports a commit before this time.

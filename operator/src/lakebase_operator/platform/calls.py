@@ -60,8 +60,8 @@ async def call(clients: Clients, step: Call) -> Answer:
             return await clients.safekeeper(member).fence(identity, term, writer)
         case SetMembership(member, identity, configuration):
             await clients.safekeeper(member).set_membership(identity, configuration)
-        case Grant(member, term, writer, predecessor_ended):
-            await clients.compute(member).grant(term, writer, predecessor_ended)
+        case Grant(member, term, writer, predecessor_ended, least_end):
+            await clients.compute(member).grant(term, writer, predecessor_ended, least_end)
         case Demote(member, term, cleanly):
             return await clients.compute(member).demote(term, cleanly=cleanly)
         case CommitLogEnd(member, term):

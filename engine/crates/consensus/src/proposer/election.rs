@@ -4,7 +4,7 @@
 
 use pgtypes::{Attempt, Ballot, Instant, Lsn};
 
-use super::{Election, Proposer, SILENCE_MAX, Trouble};
+use super::{Election, LogEnd, Proposer, SILENCE_MAX, Trouble};
 use crate::{
     Bug,
     message::{Elected, ElectedAccepted, ProposerMessage, Vote, Voted},
@@ -113,6 +113,10 @@ impl Proposer {
         let start = best.flush;
         if start.record_end < commit_lsn {
             let trouble = Trouble::EndOfLogBelowCommit { end: start.record_end, commit_lsn };
+            return self.report(voter, trouble);
+        }
+        if (LogEnd { ballot: best.last_ballot, lsn: start.record_end }) < self.least_end {
+            let trouble = Trouble::EndOfLogBelowCommit { end: start.record_end, commit_lsn: self.least_end.lsn };
             return self.report(voter, trouble);
         }
         let mut history = best.history.continued(ballot, start.record_end);

@@ -548,6 +548,30 @@ fn log_below_a_known_commit_is_not_elected() {
     assert_eq!(3, sent(&drain(&mut proposer)).len(), "elected with the vote that has it");
 }
 
+/// The first voter's disk was set back, and the second has a longer log of an earlier ballot.
+#[test]
+fn next_run_elects_no_log_without_the_commits_of_the_last() {
+    let mut last = leading();
+    last.handle_wal(START, at(64), ms(1));
+    for member in 1..=3 {
+        last.handle_message(MemberId(member), appended(2, 64), ms(2));
+    }
+    assert_eq!(at(64), last.commit_lsn());
+    let mut proposer = Proposer::new(GRANT, RUN, configuration()).reaching(last.least_end());
+    let (b1, b7, next) = (ballot(1, 1), ballot(7, 1), ballot(7, 2));
+    for member in 1..=3 {
+        proposer.handle_connected(MemberId(member), &status(member, b7, WRITER), ms(0));
+    }
+    drain(&mut proposer);
+
+    proposer.handle_message(MemberId(1), AcceptorMessage::Voted(voted(1, next, b7, 32, &[(b7, 0)])), ms(0));
+    proposer.handle_message(MemberId(2), AcceptorMessage::Voted(voted(2, next, b1, 96, &[(b1, 0)])), ms(0));
+    assert_eq!(0, sent(&drain(&mut proposer)).len());
+
+    proposer.handle_message(MemberId(3), AcceptorMessage::Voted(voted(3, next, b7, 64, &[(b7, 0)])), ms(0));
+    assert_eq!(3, sent(&drain(&mut proposer)).len(), "elected with the vote that has them");
+}
+
 #[test]
 fn newer_configuration_counts_when_acceptors_persist_it() {
     let mut proposer = leading();

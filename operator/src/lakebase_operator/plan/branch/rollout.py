@@ -39,7 +39,7 @@ from lakebase_operator.plan.branch.unlogged_rows import awaited_for_unlogged_row
 from lakebase_operator.plan.cluster.addresses import has_wrong_addresses
 from lakebase_operator.plan.cluster.extensions import supplied, wanted_preloads
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
-from lakebase_operator.plan.cluster.membership import is_left_out
+from lakebase_operator.plan.cluster.membership import is_disk_gone
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
@@ -69,6 +69,7 @@ from lakebase_operator.plan.core.quorum import Log, is_majority
 from lakebase_operator.plan.core.restart_marks import marked
 from lakebase_operator.plan.core.room_trial import is_trying_room, needs_other_room, tries_room
 from lakebase_operator.plan.core.seal import is_returning
+from lakebase_operator.plan.core.set_back_disks import holds_up_restart
 from lakebase_operator.plan.core.zones import has_files, zoned
 from lakebase_operator.plan.model import EnsureMember, ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
@@ -141,7 +142,7 @@ def _is_other_writer(draft: Draft, manifest: Manifest) -> bool:
 def _safekeepers(draft: Draft) -> list[Manifest]:
     if draft.borrows or draft.stored.is_without_safekeepers:
         return []
-    grants = [grant for grant in draft.stored.safekeepers if not is_left_out(draft, grant)]
+    grants = [grant for grant in draft.stored.safekeepers if not is_disk_gone(draft, grant)]
     kms_key = draft.spec.object_storage.kms_key
     manifests = [safekeeper(draft.name, draft.identity, grant, draft.site, kms_key) for grant in grants]
     return [outdated for manifest in manifests for outdated in keep_member(draft, manifest)]
@@ -224,6 +225,9 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             continue
         if has_ended and _is_failover_better(draft, log, grant.name):
             draft.wait(f"{grant.name}: restarts after another compute has taken over as the primary")
+            continue
+        if has_ended and grant.name == stored.primary and holds_up_restart(draft, log):
+            draft.wait(f"{grant.name}: restart waits for a majority of the safekeepers")
             continue
         manifest = confined(draft, render(grant, preloads))
         draft.has_other_pods |= member is not None and has_only_other_pod(member, marked(draft, manifest))

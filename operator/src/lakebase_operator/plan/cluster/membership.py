@@ -28,7 +28,7 @@ from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members, is_majority, registered_generations
 from lakebase_operator.plan.core.reporter import Reporter
-from lakebase_operator.plan.core.set_back_disks import is_kept_out, was_set_back
+from lakebase_operator.plan.core.set_back_disks import was_set_back
 from lakebase_operator.plan.model import CreateLog, ObservedMember, RemoveMember, SetMembership
 from lakebase_operator.plan.reports import LogReport, SafekeeperReport
 from lakebase_operator.resources.site import Port, Role
@@ -226,7 +226,7 @@ def _finish_joint(draft: Draft, log: Log, joint: Configuration) -> None:
     # may have formed a quorum with a silent one, and hold the last copy of some commits. The writer spreads that configuration.
     is_old = any(acceptor.log.configuration.generation > joint.generation for acceptor in log.acceptors.values())
     is_gone = any(
-        _is_disk_gone(draft, grant) or _stays_away(draft, grant) or _cannot_join(draft, grant) for grant in added_grants
+        is_disk_gone(draft, grant) or _stays_away(draft, grant) or _cannot_join(draft, grant) for grant in added_grants
     )
     lent = lent_safekeepers(draft) if draft.borrows else ()
     # The lakebase replaces a lost safekeeper at once, while the plan of a branch sees only its silence.
@@ -379,12 +379,7 @@ def as_member(draft: Draft, grant: SafekeeperGrant) -> ConfigurationMember:
     return ConfigurationMember(member=grant.member, disk=grant.disk, address=address)
 
 
-def is_left_out(draft: Draft, grant: SafekeeperGrant) -> bool:
-    """Whether the safekeeper is not started: its disk is gone, or it is kept out of the election that is under way."""
-    return _is_disk_gone(draft, grant) or is_kept_out(draft, grant)
-
-
-def _is_disk_gone(draft: Draft, grant: SafekeeperGrant) -> bool:
+def is_disk_gone(draft: Draft, grant: SafekeeperGrant) -> bool:
     """Whether the safekeeper's disk is gone for good: the platform has none, the report names another, or it keeps failing."""
     if not grant.disk:
         return False
@@ -398,7 +393,7 @@ def _is_disk_gone(draft: Draft, grant: SafekeeperGrant) -> bool:
 def _is_lost(draft: Draft, grant: SafekeeperGrant) -> bool:
     """Whether a member's copy of the log is gone: its disk is lost, or does not have the log."""
     report = draft.safekeeper(grant.name)
-    return _is_disk_gone(draft, grant) or (report is not None and _has_lost_log(draft, report))
+    return is_disk_gone(draft, grant) or (report is not None and _has_lost_log(draft, report))
 
 
 def _stays_away(draft: Draft, grant: SafekeeperGrant) -> bool:

@@ -5,19 +5,17 @@ Such a safekeeper has forgotten WAL that it acknowledged, so a majority that inc
 cut an uncommitted tail. A member below its mark is *in doubt* until a primary has filled its log. `membership.py` replaces it.
 """
 
-from collections.abc import Collection
-
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import FailoverPhase, FenceAnswer, SafekeeperGrant, SafekeeperMark
 from lakebase_operator.plan.core.computes import has_primary, highest_commit_lsn_seen
 from lakebase_operator.plan.core.draft import Draft, Kind
-from lakebase_operator.plan.core.quorum import Log, is_majority, observe_log
-from lakebase_operator.plan.model import StopMember
+from lakebase_operator.plan.core.quorum import Log, is_majority
+from lakebase_operator.plan.operations.failover.step_types import LogEnd
 from lakebase_operator.plan.reports import LogReport
 
 
 def judge_marks(draft: Draft, log: Log) -> None:
-    """Compares each answering member with its mark, and stops those that must stay out of an election."""
+    """Compares each answering member with its mark."""
     for disk, mark in _marks(draft).items():
         acceptor = log.acceptors.get(disk)
         if acceptor is None:
@@ -36,10 +34,6 @@ def judge_marks(draft: Draft, log: Log) -> None:
             )
             draft.event("SafekeeperSetBack", text, warning=True)
             return
-    for grant in draft.stored.safekeepers:
-        member = draft.observed.members.get(grant.name)
-        if is_kept_out(draft, grant) and member is not None and member.instance and not member.leaving:
-            draft.do(StopMember(grant.name))
 
 
 def note_marks(draft: Draft) -> None:
@@ -73,32 +67,29 @@ def was_set_back(draft: Draft, grant: SafekeeperGrant) -> bool:
     return draft.kind is Kind.MAIN and mark is not None and mark.was_set_back
 
 
-def is_kept_out(draft: Draft, grant: SafekeeperGrant) -> bool:
-    """Whether the safekeeper must not run now: a new writer takes the votes of the first majority that answers.
+def holds_up_election(draft: Draft, log: Log, answers: tuple[FenceAnswer, ...]) -> bool:
+    """Whether these answers to a fence may miss the end of the log, because they are no majority without the members in doubt."""
+    if not _guards_election(draft) or log.configuration is None:
+        return False
+    answered = {it.member for it in answers} - {grant.member for grant in in_doubt(draft)}
+    return not is_majority(log.configuration, (disk for disk, it in log.acceptors.items() if it.member in answered))
 
-    It runs whenever a primary serves, so a wrong suspicion holds up no commit. Only the lakebase's plan stops safekeepers.
+
+def least_end(draft: Draft, answers: tuple[FenceAnswer, ...]) -> LogEnd | None:
+    """The log that an election has to reach while a member is in doubt. Otherwise any majority of votes has all commits."""
+    ends = (LogEnd(it.last_term, it.last_attempt, parse_lsn(it.flush_lsn)) for it in answers)
+    return max(ends, default=None) if _guards_election(draft) else None
+
+
+def holds_up_restart(draft: Draft, log: Log) -> bool:
+    """Whether an ended primary has to stay down: it would be elected in its own term, by any majority.
+
+    It waits until a majority is compared with its marks, and if a member is in doubt, until its term is fenced.
     """
     failover = draft.stored.failover
-    if draft.kind is not Kind.MAIN or failover is None or failover.phase is FailoverPhase.SWITCH:
-        return False
-    if grant not in in_doubt(draft):
-        return False
-    log = observe_log(draft.observed, draft.stored.identity, draft.stored.membership)
-    is_electing = failover.phase is FailoverPhase.PROMOTE and not failover.accept_lost_commits
-    return is_electing or _are_others_enough(draft, log, log.acceptors)
-
-
-def holds_up_election(draft: Draft, log: Log, answers: tuple[FenceAnswer, ...]) -> bool:
-    """Whether these answers to a fence may miss the end of the log, or an election could, because of a member in doubt."""
-    doubted, failover = in_doubt(draft), draft.stored.failover
-    if not doubted or failover is None or failover.accept_lost_commits or log.configuration is None:
-        return False
-    disk_of = {acceptor.member: disk for disk, acceptor in log.acceptors.items()}
-    ends = {disk_of[it.member]: (it.last_term, it.last_attempt, parse_lsn(it.flush_lsn)) for it in answers}
-    # Then each majority has a member with the whole log.
-    is_end_common = is_majority(log.configuration, (disk for disk, end in ends.items() if end == max(ends.values())))
-    may_vote = any(grant.disk in log.acceptors for grant in doubted)
-    return not _are_others_enough(draft, log, ends) or (may_vote and not is_end_common)
+    if failover is None:
+        return bool(in_doubt(draft)) or not log.majority_answers()
+    return _guards_election(draft) and failover.phase in (FailoverPhase.FENCE, FailoverPhase.STOPPED)
 
 
 def doubt_text(draft: Draft) -> str:
@@ -110,6 +101,11 @@ def doubt_text(draft: Draft) -> str:
             '. PostgreSQL waits for the other safekeepers: bring them back, or see "Disaster recovery" in the manual'
         )
     return text if names else ""
+
+
+def _guards_election(draft: Draft) -> bool:
+    failover = draft.stored.failover
+    return failover is not None and not failover.accept_lost_commits and bool(in_doubt(draft))
 
 
 def _marks(draft: Draft) -> dict[str, SafekeeperMark]:
@@ -141,8 +137,3 @@ def _has_caught_up(draft: Draft, log: LogReport, mark: SafekeeperMark) -> bool:
         return False
     is_following = log.term == stored.term and log.writer_silent_ms is not None
     return is_following and log.flush_lsn >= min(parse_lsn(mark.lsn), primary.commit_lsn)
-
-
-def _are_others_enough(draft: Draft, log: Log, disks: Collection[str]) -> bool:
-    others = set(disks) - {grant.disk for grant in in_doubt(draft)}
-    return log.configuration is not None and is_majority(log.configuration, others)

@@ -35,6 +35,7 @@ from lakebase_operator.plan.core.promotion_candidates import (
 )
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, postpone, refuse
+from lakebase_operator.plan.core.set_back_disks import in_doubt
 from lakebase_operator.plan.model import RequestKind
 from lakebase_operator.plan.operations.failover.detection import STARTING, agree, noticed_ms, signals_of
 from lakebase_operator.plan.reports import ComputeRole
@@ -226,6 +227,9 @@ def _detect(draft: Draft, log: Log) -> None:
             draft.wait(f"{grant.name} is {report.state}: {report.start_error}")
         return
     found = candidates(draft, excluded={grant.name})
+    if not found and in_doubt(draft) and Signal.PROCESS_GONE in signals:
+        # Only the election of a new term is safe from a safekeeper whose disk was set back.
+        found = [grant]
     if found:
         noticed = noticed_ms(draft, log, grant.name)
         record(draft, log, found[0], FailoverCause.PRIMARY_UNREACHABLE, signals=signals, detect_ms=noticed)

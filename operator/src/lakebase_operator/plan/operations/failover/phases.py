@@ -17,9 +17,11 @@ from lakebase_operator.api.status import (
     Topic,
 )
 from lakebase_operator.plan.branch.endpoints import endpoints_for, open_endpoints
+from lakebase_operator.plan.branch.terms import record
 from lakebase_operator.plan.branch.unlogged_rows import STOP_MS_MAX, has_unlogged_rows, page_server_in_trouble
 from lakebase_operator.plan.core.computes import (
     cannot_start,
+    grant_of,
     has_ended,
     highest_commit_lsn_seen,
     is_lost,
@@ -30,7 +32,7 @@ from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members, is_majority
 from lakebase_operator.plan.core.requests import displace_request, pending_request
 from lakebase_operator.plan.core.seal import awaits_stream
-from lakebase_operator.plan.core.set_back_disks import holds_up_election, in_doubt
+from lakebase_operator.plan.core.set_back_disks import holds_up_election, in_doubt, least_end
 from lakebase_operator.plan.model import Fence, FenceReply, PointEndpoints, RequestKind
 from lakebase_operator.plan.operations.failover.detection import agree, signals_of
 from lakebase_operator.plan.operations.failover.retarget import retarget
@@ -45,7 +47,7 @@ def drive_failover(draft: Draft, log: Log) -> None:
     failover = draft.stored.failover
     if failover is None:
         return
-    if in_doubt(draft) and not failover.accept_lost_commits and _accept_loss(draft, failover):
+    if in_doubt(draft) and not failover.accept_lost_commits and _accept_loss(draft, log, failover):
         return
     if not log.majority_answers():
         what = "start" if failover.topic is Topic.START else f"failover to {failover.target}"
@@ -203,7 +205,7 @@ def _end_of_log(draft: Draft, log: Log, failover: FailoverState, answers: tuple[
 
 def _stopped(draft: Draft, log: Log, failover: FailoverState) -> None:
     """Waits for a safekeeper that has the missing WAL, or for a request that accepts its loss."""
-    if _accept_loss(draft, failover):
+    if _accept_loss(draft, log, failover):
         return
     missing = [
         f"member {member.member}" for member in all_members(log.configuration) if member.disk not in log.acceptors
@@ -214,16 +216,19 @@ def _stopped(draft: Draft, log: Log, failover: FailoverState) -> None:
     )
 
 
-def _accept_loss(draft: Draft, failover: FailoverState) -> bool:
+def _accept_loss(draft: Draft, log: Log, failover: FailoverState) -> bool:
     """Takes up a request that accepts the loss of commits, and returns whether there is one."""
     request = pending_request(draft, RequestKind.FAILOVER)
     if request is None or not request.accept_lost_commits:
         return False
     displace_request(draft, "a later request has taken the change over, and accepts the loss of commits")
     phase = FailoverPhase.FENCE if failover.phase is FailoverPhase.STOPPED else failover.phase
-    draft.grant(
-        last_request=request.id, failover=failover.but(phase=phase, accept_lost_commits=True, request=request.id)
-    )
+    if phase is FailoverPhase.PROMOTE and (target := grant_of(draft, failover.target)):
+        # In this term, the target insists on the `least_end` of its grant.
+        record(draft, log, target, failover.cause, signals=failover.signals, request=request)
+    else:
+        accepting = failover.but(phase=phase, accept_lost_commits=True, request=request.id)
+        draft.grant(last_request=request.id, failover=accepting)
     draft.event("LostCommitsAccepted", "a person gave up the commits behind the end of the log", warning=True)
     return True
 
@@ -241,7 +246,9 @@ def _promote(draft: Draft, failover: FailoverState) -> None:
     if report is None:
         draft.wait(f"waits for {failover.target} to answer", failover.topic)
         return
-    ended = all(has_ended(draft, name) for name in failover.predecessors)
+    least = least_end(draft, failover.fenced)
+    # An agent that forgets its grant cannot tell that its own last process was a writer of this term, and may have a lease.
+    ended = least is None and all(has_ended(draft, name) for name in failover.predecessors)
     is_told = failover.predecessor_ended
     if not is_told and draft.is_done(Grant(failover.target, failover.term, failover.writer, predecessor_ended=True)):
         draft.note(failover=failover.but(predecessor_ended=True))
@@ -251,7 +258,7 @@ def _promote(draft: Draft, failover: FailoverState) -> None:
     is_granted = report.term >= failover.term
     if not is_granted or (ended and not is_told):
         # Earlier writers may end during the election: the grant is then repeated with that proof.
-        draft.do(Grant(failover.target, failover.term, failover.writer, ended))
+        draft.do(Grant(failover.target, failover.term, failover.writer, ended, least))
     if is_granted:
         why = f": {report.start_error}" if cannot_start(report) else ""
         draft.wait(f"{failover.target} is {report.state}{why}", failover.topic)

@@ -2,6 +2,17 @@
 
 from dataclasses import dataclass
 
+from lakebase_operator.api.quantities import Lsn
+
+
+@dataclass(frozen=True, order=True)
+class LogEnd:
+    """Where a log ends, in the order by which an election finds the best log."""
+
+    term: int
+    attempt: int
+    lsn: Lsn
+
 
 @dataclass(frozen=True)
 class Grant:
@@ -11,6 +22,8 @@ class Grant:
     term: int
     writer: str
     predecessor_ended: bool
+    least_end: LogEnd | None = None
+    """The agent waits for more votes while the best log is worse, and forgets this grant if it restarts."""
 
 
 @dataclass(frozen=True)
