@@ -4619,6 +4619,10 @@ spec:
                         type: boolean
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  eraseLakeMs:
+                    type: integer
+                    description: When it wakes to erase deleted rows from the lake.
+                    format: int64
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               upkeepMs:

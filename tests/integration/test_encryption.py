@@ -1,5 +1,6 @@
 """A customer's KMS keys, on real processes: a bucket refuses every write that does not name the key of its place."""
 
+import io
 import random
 import shutil
 import uuid
@@ -9,6 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from lakebase_lakehouse.store import Store, StoreFailed
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.resources.encryption import kms_variables
 from lakebase_testing.backups import run_engine
@@ -159,3 +161,20 @@ def test_store_that_ignores_the_key_gets_no_data(policy: KmsPolicy) -> None:
     assert refused.returncode == 1
     assert "does not confirm that it encrypts" in refused.stderr
     assert {write.path.rpartition("/")[2] for write in policy.written(own)} == {"kms-check"}
+
+
+def test_lake_that_ignores_the_key_gets_no_data(policy: KmsPolicy, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: only the engine's uploads were checked."""
+    own = f"lake-{uuid.uuid4()}"
+    policy.keys, policy.confirms = {own: {OWN}}, False
+    for name, text in (policy.variables | kms_variables(OWN)).items():
+        monkeypatch.setenv(name, text)
+    store = Store(f"{policy.url}/{own}")
+
+    with pytest.raises(StoreFailed, match="does not confirm that it encrypts"):
+        store.put(f"{store.url}/refused", io.BytesIO(b"row"))
+    policy.confirms = True
+    store.put(f"{store.url}/admitted", io.BytesIO(b"row"))
+
+    assert {write.path.rpartition("/")[2] for write in policy.written(own)} == {"kms-check", "admitted"}
+    assert list(store.names(f"{store.url}/_lakebase")) == []

@@ -15,6 +15,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from lakebase_lakehouse.checked_files import from_comment
 from lakebase_lakehouse.store import Store
 from lakebase_testing.clients import create_table
 from lakebase_testing.lake import allow_s3, difference, in_lake, in_postgres
@@ -152,6 +153,9 @@ def test_sleep_waits_for_the_lake_and_commits_do_not(lakebase: LocalLakebase, di
     lakebase.wait_asleep()
 
     assert in_lake(str(directory / "public/halved"))[1].total() == 500
+    sleep = lakebase.status().sleep
+    assert sleep is not None
+    assert 23 * 3_600_000 < (sleep.erase_lake_ms or 0) - sleep.since_ms <= 24 * 3_600_000
     _await_no_members(lakebase)
     before = set(directory.glob("public/halved/*/*"))
     _run(lakebase, "insert into later values (1)")
@@ -198,6 +202,10 @@ def test_functions_of_a_tables_owner_do_not_get_the_mirrors_rights(lakebase: Loc
     assert in_lake(f"{bucket}/public/trapped")[1] == {row: 1}
     log = lakebase.directory.volume("demo-lake") / "data/postgres.log"
     assert "the trap has run without rights" in log.read_text()
+    with psycopg.connect(lakebase.dsn(), dbname="postgres", autocommit=True) as connection:
+        query = "select obj_description(oid, 'pg_extension') from pg_extension where extname = 'pg_walinspect'"
+        noted = wait_for("the left-out columns in PostgreSQL", lambda: from_comment(str(value(connection, query))))
+    assert ("public.trapped", "email") in [it for table in noted.values() for it in table.values()]
 
 
 @pytest.mark.promise("A lake on S3 has keys of its own, which no compute sees")

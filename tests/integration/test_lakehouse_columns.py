@@ -1,7 +1,10 @@
-"""The manifest's rules for columns: which are left out of the lake, and which types the others have there."""
+"""The manifest's rules for columns: which are left out of the lake, and which types the others have there. Erasure."""
 
+import shutil
+import uuid
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
@@ -11,17 +14,26 @@ from pyiceberg.avro.file import AvroFile
 from pyiceberg.manifest import ManifestEntry
 
 from lakebase_lakehouse import mirror
+from lakebase_lakehouse.iceberg_table import now_ms
+from lakebase_lakehouse.lake_rows import Limits
 from lakebase_lakehouse.left_out import ColumnName, Remembered, find_left_out
 from lakebase_lakehouse.source import Source
 from lakebase_lakehouse.store import StoreFailed
 from lakebase_operator.api.lakehouse import ColumnType, OutOfRange, Selection, TableState
-from lakebase_testing.lake import check_readers, in_lake, in_pyiceberg
+from lakebase_operator.plan.roles_model import LeftOutNote
+from lakebase_operator.postgres.declare.declared_roles import note_left_out
+from lakebase_testing.lake import check_readers, in_lake, in_postgres, in_pyiceberg
 from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # A mirror that is dropped closes no files.
 
 _SECRET = "hush@"
 """Begins each personal value. It is shorter than the bounds in manifests."""
+_KINDS = (
+    "true a, 1::int8 b, 1::float4 c, 1::float8 d, 1.5::numeric(5,2) e, 1::numeric(30,2) f, date '2026-01-01' g, time '1:02' h, "
+    "localtimestamp i, now() j, 'x'::bytea k, gen_random_uuid() l, array['x'] m, array[1] n"
+)
+"""A column of each type of Iceberg."""
 _LAST = datetime(9999, 12, 31, 23, 59, 59, 999999)
 _MISFITS = [
     ("date", "infinity", _LAST.date()),
@@ -53,6 +65,8 @@ def world(pair: Servers) -> Iterator[Scene]:
             f"create table users as select id, 'pt' as land, '{_SECRET}' || id as email from generate_series(1, 99) id"
         )
         yield found
+    with pair.primary.connect() as connection:
+        connection.execute("comment on extension pg_walinspect is null")
 
 
 def _leaks(world: Scene) -> list[str]:
@@ -151,8 +165,78 @@ def test_column_that_is_left_out_later_leaves_all_files(world: Scene) -> None:
     assert (_columns(world, "users"), _leaks(world)) == (("id", "land"), [])
 
 
+def _let_a_day_pass(world: Scene, *, restarts: bool = True) -> None:
+    """Shortens the times in place of a wait. The second round sweeps the files that the first has replaced."""
+    world.keep_ms, world.limits = 0, replace(world.limits, erase_ms=0)
+    if restarts:
+        world.restart()
+    world.settle()
+    world.settle()
+
+
+@pytest.mark.promise("Deleted values leave all files of the lake, also if nothing else is written")
+@pytest.mark.parametrize("afterwards", ["nothing", "drop", "stop", "running"])
+def test_deleted_values_leave_all_files(world: Scene, afterwards: str) -> None:
+    """Regression: they stayed until a merge, which need never come. Each table gets rid of its value in another way."""
+    changes = {
+        "deleted": "delete from deleted where id = 1",
+        "updated": "update updated set note = '' where id = 1",
+        "narrowed": "alter table narrowed drop note",
+        "listed": "alter table listed drop note",
+    }
+    world.run("drop table users")
+    for table in changes:
+        note = f"case id when 1 then '{_SECRET}' else 'kept' end"
+        world.run(
+            f"create table {table} as select id, {f'array[{note}]' if table == 'listed' else note} as note, {_KINDS} "
+            "from generate_series(1, 99) id"
+        )
+    if afterwards == "running":
+        _let_a_day_pass(world)
+    world.settle()
+    world.run("; ".join(changes.values()))
+    world.settle()
+    wanted = {it: in_postgres(world.connection, "public", it) for it in changes}
+    if afterwards != "running":
+        assert _leaks(world).count(".parquet") == len(changes), "a young file is not written anew"
+        assert 0 < (world.mirror.erase_ms or 0) - now_ms() <= world.limits.erase_ms
+    for table in changes if afterwards in ("drop", "stop") else ():
+        world.run(f"drop table {table}" if afterwards == "drop" else f"alter table {table} set unlogged")
+
+    _let_a_day_pass(world, restarts=afterwards != "running")
+
+    assert (_leaks(world), world.mirror.erase_ms) == ([], None)
+    assert {it: world.lake(it) for it in changes} == wanted
+    if afterwards in ("nothing", "running"):
+        world.run("delete from narrowed where id = 2")
+        assert in_pyiceberg(str(world.metadata("deleted"))) == wanted["deleted"]
+        assert not world.verdicts()
+
+
+@pytest.mark.parametrize("has_first_copy", [False, True])
+def test_files_of_a_copy_that_never_ends_are_deleted(pair: Servers, has_first_copy: bool) -> None:
+    """Regression: only the table's next commit made them garbage."""
+    with scene(pair, Limits(chunk_blocks=1)) as world:
+        world.run("create table t (note text, day date)")
+        if has_first_copy:
+            world.settle()
+        world.run(
+            f"insert into t select '{_SECRET}' from generate_series(1, 999); insert into t values ('', 'infinity')"
+        )
+        world.settle()
+        assert _leaks(world) == [".parquet"]
+        world.run("drop table t")
+
+        _let_a_day_pass(world)
+
+        assert (_leaks(world), world.mirror.erase_ms) == ([], None)
+
+
 def test_values_do_not_arrive_by_way_of_other_columns_or_tables(world: Scene) -> None:
-    """A generated column, a child, a detached partition and a materialized view all have them, too."""
+    """A generated column, a child, a detached partition and a materialized view all have them, too.
+
+    Regression: a view was mirrored if PostgreSQL knew no dependency on the table.
+    """
     world.run(f"""
         alter table users add search text generated always as (lower(email)) stored;
         create table admins (level int) inherits (users); insert into admins values (0, 'pt', '{_SECRET}');
@@ -160,18 +244,43 @@ def test_values_do_not_arrive_by_way_of_other_columns_or_tables(world: Scene) ->
         insert into p values (1, '{_SECRET}');
         create table q (id int, note text); create table q1 () inherits (q); insert into q1 values (1, '{_SECRET}');
         create view between_them as select id, users::text as whole from users;
-        create materialized view report as table between_them""")
+        create materialized view report as table between_them;
+        create function addresses() returns setof text language sql as 'select email from public.users';
+        create materialized view by_function as select addresses();
+        create materialized view by_text as select query_to_xml('table public.users', true, true, '')::text;
+        create view changed as select email from users; create materialized view stale as table changed;
+        create or replace view changed as select '' as email""")
+    views = "report", "by_function", "by_text", "stale"
     entries = "public.users.email", "public.p.email", "public.q1.note"
-    world.select(tables=("public.*", "public.report"), exclude_columns=entries)
+    world.select(tables=("public.*", *(f"public.{it}" for it in views)), exclude_columns=entries)
     world.settle()
     world.run("alter table p detach partition p1; alter table users alter search drop expression")
 
     found = [_columns(world, it) for it in ("users", "admins", "p1", "q")]
 
     assert found == [("id", "land"), ("id", "land", "level"), ("id",), ("id",)]
-    assert world.report("report").problem.startswith("it is computed from public.users, of which columns are left out")
+    assert _leaks(world) == []
+    assert {world.report(it).problem.partition(":")[0] for it in views} == {"it may show columns that are left out"}
     world.select(only_columns={"public.report": ("id",)})
     assert (_columns(world, "report"), _leaks(world)) == (("id",), [])
+
+
+@pytest.mark.promise("A column that is left out never reaches the lake, whatever is renamed")
+def test_renamed_column_stays_out_of_another_lake(world: Scene) -> None:
+    """Regression: the earlier name was only in the first lake, which a lakebase that is restored from a backup does not read."""
+    world.select(exclude_columns=("*.*.email",))
+    world.settle()
+    with world.servers.primary.connect() as connection:
+        note_left_out(LeftOutNote(world.mirror.unsaved_left_out), connection)
+    world.run("alter table users rename email to contact")
+    world.settle()
+    assert not world.mirror.unsaved_left_out
+
+    shutil.rmtree(world.root / "lake")
+    world.mirror.close()
+    world.mirror = world.new_mirror(lakebase=str(uuid.uuid4()))
+
+    assert (_columns(world, "users"), _leaks(world)) == (("id", "land"), [])
 
 
 def test_no_new_column_is_mirrored_while_an_entry_finds_nothing(world: Scene) -> None:

@@ -24,7 +24,7 @@ from lakebase_operator.api.lakehouse import Selection, TableState
 from lakebase_testing.catalog_front import TOKEN, catalog_front
 from lakebase_testing.harmful_settings import set_all, worst_values
 from lakebase_testing.lake import in_lake, reader
-from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
+from lakebase_testing.mirror_scene import LAKEBASE, Scene, Servers, scene, servers
 from lakebase_testing.postgres import value
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # A mirror that is dropped closes no files.
@@ -453,7 +453,7 @@ def test_locked_index_does_not_stop_replay(world: Scene) -> None:
 def test_damaged_progress_file_is_written_again(world: Scene, old: bytes, new: bytes) -> None:
     """Regression: it stopped all tables until somebody deleted it, and with a wrong digit the mirror skipped changes."""
     world.check("t")
-    (progress,) = world.root.glob("lake/_lakebase/*.json")
+    progress = world.root / f"lake/_lakebase/{LAKEBASE}.json"
     assert old in progress.read_bytes()
     progress.write_bytes(damaged := progress.read_bytes().replace(old, new))
     world.run("delete from t where id = 1")

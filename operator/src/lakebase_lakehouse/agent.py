@@ -103,6 +103,8 @@ class Agent(Collector):
             position=min([listed, *(it.position or 0 for it in moving)]),
             is_verifying=is_verifying,
             unnamed_views=self._mirror.unnamed_views[:_VIEWS_MAX] if self._mirror else (),
+            unsaved_left_out=self._mirror.unsaved_left_out if self._mirror else "",
+            erase_ms=self._mirror.erase_ms if self._mirror else None,
         )
 
     def collect(self) -> Iterator[Metric]:

@@ -105,6 +105,14 @@ class Changes:
         """A transaction that may have written before this listing began, and has not ended; None if there is none."""
         return self._xmin if self._xmin < self._first_xid else None
 
+    def comment(self) -> str:
+        """Returns the comment on pg_walinspect."""
+        return str(
+            self._row("SELECT obj_description(oid, 'pg_extension') FROM pg_extension WHERE extname = 'pg_walinspect'")[
+                0
+            ]
+        )
+
     def replayed(self) -> int:
         """Returns the replica's position. A snapshot that is taken afterwards has all commits up to it."""
         return self._numbers("SELECT (pg_last_wal_replay_lsn() - '0/0')::int8")[0]

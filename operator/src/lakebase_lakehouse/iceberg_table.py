@@ -192,7 +192,7 @@ class IcebergTable:
                 "parent-snapshot-id": parent_id,
                 "sequence-number": sequence,
                 # Readers refuse a history that goes back in time.
-                "timestamp-ms": max(_now_ms(), self.loaded.metadata.last_updated_ms if self.loaded else 0),
+                "timestamp-ms": max(now_ms(), self.loaded.metadata.last_updated_ms if self.loaded else 0),
                 "manifest-list": listing.location,
                 "schema-id": schema_id,
                 "summary": Summary(operation, **summary, **notes),
@@ -205,7 +205,7 @@ class IcebergTable:
             update.SetPropertiesUpdate(updates={**state, "lakebase.snapshot": str(snapshot_id)}),
         ]
         try:
-            self._commit([*updates, *self._history().expiry(_now_ms(), self._keep_ms)])
+            self._commit([*updates, *self._history().expiry(now_ms(), self._keep_ms)])
         except CatalogRefused:
             # No sweep takes these before a later commit succeeds, and each attempt would add as many.
             for location in self._uncommitted if self.store.can_delete else ():
@@ -239,7 +239,7 @@ class IcebergTable:
         """
         if self.loaded is None or self.snapshot is None or self._swept == self.loaded.location:
             return
-        if expiry := self._history().expiry(_now_ms(), self._keep_ms):
+        if expiry := self._history().expiry(now_ms(), self._keep_ms):
             self._commit(expiry)
         history = self._history()
         if self.store.can_delete:
@@ -255,6 +255,17 @@ class IcebergTable:
                     self.store.delete(location)
         self._catalog.forget_old_versions(self._key)
         self._swept = self.loaded.location if len(history.marks) == 1 else ""
+
+    @property
+    def replaced_ms(self) -> int | None:
+        """When the oldest snapshot that keeps its files was replaced; None if that is the current one."""
+        return next((it.made_ms for it in self._history().marks[1:]), None)
+
+    def uncommitted_files(self) -> list[str]:
+        """Returns the locations of the files that were written for the next commit, which no sweep deletes before that."""
+        if not self.store.can_delete or not (self.exists or self.store.new_input(self._note).exists()):
+            return []
+        return [location for location, sequence in self._own_files() if sequence >= self._next_sequence()]
 
     def _own_files(self) -> Iterator[tuple[str, int]]:
         """Yields the location of each file, and the sequence number that it was written for."""
@@ -383,5 +394,6 @@ def _new_owner() -> str:
     return uuid.uuid4().hex[:12]
 
 
-def _now_ms() -> int:
+def now_ms() -> int:
+    """Returns Unix time in milliseconds."""
     return time.time_ns() // 1_000_000

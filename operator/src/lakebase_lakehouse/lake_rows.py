@@ -20,7 +20,7 @@ from pyiceberg.schema import Schema
 from pyroaring import BitMap
 
 from lakebase_lakehouse.iceberg_table import IcebergTable
-from lakebase_lakehouse.parquet_files import GROUP_ROWS, FileWriter, arrow_field, read_file
+from lakebase_lakehouse.parquet_files import GROUP_ROWS, FileWriter, arrow_field, field_ids_in, read_file
 from lakebase_lakehouse.postgres_tables import OWN_PREFIX
 from lakebase_lakehouse.row_index import ENTRY, Entries, HeapIndex, IndexFile, chunks, places_in
 from lakebase_lakehouse.source import Rows, Tids
@@ -54,6 +54,8 @@ class Limits:
     file_bytes: int = 128 << 20
     pass_seconds: float = 5.0
     """After this time a round leaves the rest of a large change, or of its upkeep, to the next round."""
+    erase_ms: int = 86_400_000
+    """A data file with deleted values is written anew at this age: at most once in this time, and at most this late."""
 
 
 class LakeFiles:
@@ -81,6 +83,17 @@ class LakeFiles:
         """Yields all rows."""
         return (batch for number in self._data for batch, _ in self._live(number, schema))
 
+    def with_deleted_values(self, dropped: Sequence[iceberg.NestedField]) -> dict[int, str]:
+        """Returns the locations of the data files that have a deleted row or one of these columns, by their numbers."""
+        # Manifests say nothing about lists.
+        has_list = not all(it.field_type.is_primitive for it in dropped)
+
+        def has_dropped(file: DataFile) -> bool:
+            ids = field_ids_in(self._table.store, file) if has_list else file.value_counts
+            return any(it.field_id in ids for it in dropped)
+
+        return {number: it.file_path for number, it in self._data.items() if self._deleted[number] or has_dropped(it)}
+
     def _live(self, number: int, schema: pa.Schema) -> Iterator[tuple[pa.RecordBatch, NDArray[np.intp]]]:
         """Yields the rows of a data file that are not deleted, and their positions."""
         file, start = self._data[number], 0
@@ -97,12 +110,12 @@ class LakeRows(LakeFiles):
     """The same for the table's writer. After an error of the store or of the local disk it must be dropped."""
 
     def __init__(
-        self, table: IcebergTable, files: Iterable[DataFile], index: IndexFile, scratch: Path, limits: Limits
+        self, table: IcebergTable, files: Iterable[DataFile], index: IndexFile | None, scratch: Path, limits: Limits
     ) -> None:
-        """Builds the index from the files."""
+        """Builds the index from the files. Without one, files can only be written anew."""
         super().__init__(table, files)
-        self._scratch, self._limits = scratch, limits
-        self._heaps: dict[int, HeapIndex] = defaultdict(index.new_heap)
+        self._scratch, self._limits, self._has_index = scratch, limits, index is not None
+        self._heaps: dict[int, HeapIndex] = defaultdict(index.new_heap if index else None)
         self._unwritten: Positions = defaultdict(BitMap)
         self._open: tuple[int, FileWriter] | None = None
         self._fields: Sequence[iceberg.NestedField] = ()
@@ -110,7 +123,7 @@ class LakeRows(LakeFiles):
         self.is_changed = False
         """Set by each change, and reset by the caller when it has committed."""
         try:
-            for number in self._data:
+            for number in self._data if self._has_index else ():
                 for batch, positions in self._live(number, _VERSION):
                     self._note(batch.columns, number, positions)
         except BaseException:
@@ -180,13 +193,17 @@ class LakeRows(LakeFiles):
                 return True
         return time.monotonic() >= deadline or self._merge_data(spare_data_merge)
 
-    def _merge_data(self, choose: Callable[[dict[int, Size]], list[int]]) -> bool:
-        merged = choose({it: self._size(file, len(self._deleted[it])) for it, file in self._data.items()})
-        for number in merged:
+    def rewrite(self, numbers: Sequence[int]) -> None:
+        """Replaces data files with one that has only their live rows, and the present columns."""
+        for number in numbers:
             for batch, _ in self._live(number, self._schema):
                 self._append(batch.columns)
             self._forget(number)
         self.finish_file()
+
+    def _merge_data(self, choose: Callable[[dict[int, Size]], list[int]]) -> bool:
+        merged = choose({it: self._size(file, len(self._deleted[it])) for it, file in self._data.items()})
+        self.rewrite(merged)
         return bool(merged)
 
     def _merge_deletes(self) -> bool:
@@ -204,7 +221,8 @@ class LakeRows(LakeFiles):
         if self._open is None:
             self._open = next(self._numbers), FileWriter(self._scratch, self._schema, self._fields)
         (number, writer), self.is_changed = self._open, True
-        self._note(arrays[-len(_VERSION) :], number, np.arange(writer.rows, writer.rows + len(arrays[0])))
+        if self._has_index:
+            self._note(arrays[-len(_VERSION) :], number, np.arange(writer.rows, writer.rows + len(arrays[0])))
         writer.add(arrays)
         if writer.rows >= self._limits.file_rows or writer.bytes >= self._limits.file_bytes:
             self.finish_file()

@@ -19,8 +19,9 @@ from pyiceberg.exceptions import CommitFailedException
 
 from lakebase_lakehouse.catalogs import CatalogFailed, Key
 from lakebase_lakehouse.changes import Changes, Cursor, WalGone
-from lakebase_lakehouse.checked_files import LEFT_OUT, PROGRESS, Progress
-from lakebase_lakehouse.left_out import Remembered
+from lakebase_lakehouse.checked_files import PROGRESS, Progress
+from lakebase_lakehouse.erasure import ErasureSchedule
+from lakebase_lakehouse.left_out_notes import LeftOutNotes
 from lakebase_lakehouse.mirrored_table import Lake, MirroredTable
 from lakebase_lakehouse.postgres_tables import Listing, SourceTable, read_tables
 from lakebase_lakehouse.source import ReadFailed, Source, TableProblem, is_lock_timeout, session_of, words_of
@@ -113,9 +114,19 @@ class Mirror:
         """All tables that were created before this time are known."""
         self._progress: Progress | None = None
         """By the ID of a table's snapshot: a later cursor at which that snapshot was still current."""
-        self._remembered: Remembered | None = None
-        """The columns that are left out, as the lake has noted them."""
+        self._left_out = LeftOutNotes(lake.store, lake.lakebase)
+        self._erasure = ErasureSchedule(lake.store, lake.lakebase, lake.limits.erase_ms)
         self._verdicts: dict[Key, Verdict] | None = None
+
+    @property
+    def unsaved_left_out(self) -> str:
+        """As in `MirrorReport`. Other threads may read this."""
+        return self._left_out.unsaved
+
+    @property
+    def erase_ms(self) -> int | None:
+        """As in `MirrorReport`. Other threads may read this."""
+        return self._erasure.next_ms
 
     def close(self) -> None:
         """Closes the sessions. Tables keep their work."""
@@ -141,6 +152,7 @@ class Mirror:
             self.close()
             raise ReplicaFailed(words_of(error)) from error
         self._keep_up()
+        has_more |= self._erase()
         self._save_progress()
         return has_more
 
@@ -226,30 +238,19 @@ class Mirror:
                 table.mirrored.mark(blocks)
                 table.mirrored.cursor = replica.changes.cursor
 
-    def _list(self, source: Source) -> Listing:
-        """Reads the tables, and notes in the lake which columns are left out before any row is read."""
-        store = self._lake.store
-        location = f"{store.url}/_lakebase/{self._lake.lakebase}.left-out.json"
-        if self._remembered is None and (self._selection.exclude_columns or self._selection.only_columns):
-            try:
-                self._remembered = LEFT_OUT.decode(store.get(location))
-            except FileNotFoundError:
-                self._remembered = {}
-            except ValueError:
-                raise StoreFailed(
-                    f"{location} is damaged: check that spec.lakehouse has the present names of the columns that are left "
-                    "out, then delete the file"
-                ) from None
-        listing = read_tables(source.ask, self._selection, self._remembered or {}, source.money_digits)
-        if listing.left_out.remembered != (self._remembered or {}):
-            store.put(location, io.BytesIO(LEFT_OUT.encode(listing.left_out.remembered)))
-            self._remembered = listing.left_out.remembered
+    def _list(self, replica: _Replica) -> Listing:
+        """Reads the tables, and notes which columns are left out before any row is read."""
+        source, has_rules = replica.source, self._selection.leaves_out_columns
+        remembered = self._left_out.read(replica.changes) if has_rules else {}
+        listing = read_tables(source.ask, self._selection, remembered, source.money_digits)
+        if has_rules:
+            self._left_out.write(listing.left_out.remembered)
         return listing
 
     def _find_due(self, replica: _Replica) -> list[_Table]:
         replica.source.begin()
         self._advance(replica)
-        listing = self._list(replica.source)
+        listing = self._list(replica)
         found, self._missing, self.unnamed_views = listing.tables, listing.missing, listing.unnamed_views
         replica.source.end()
         before, since = dict(self._tables), max(self._listed_at, self._began_at)
@@ -283,6 +284,7 @@ class Mirror:
                     continue
                 table.follows, table.mirrored.cursor = True, replica.changes.cursor
                 if table.mirrored.is_due(source) or (self._verdicts is not None and source.key not in self._verdicts):
+                    self._erasure.note_write(source.key)
                     self._claim(source, table.mirrored)
                     due.append(table)
                 else:
@@ -301,7 +303,7 @@ class Mirror:
         source.begin()
         locked = [table for table in due if source.try_lock(table.source)]
         self._advance(replica)
-        listing = self._list(source)
+        listing = self._list(replica)
         present = {it.key: it for it in listing.tables}
         deadline = time.monotonic() + self._lake.limits.pass_seconds
         done: list[tuple[_Table, MirroredTable, Checksum | None]] = []
@@ -375,6 +377,37 @@ class Mirror:
                     mirrored.iceberg.sweep()
                     table.sweep_at = time.monotonic() + self._lake.keep_ms / 1000 / _SWEEPS_PER_PERIOD
                 _note_location(table)
+
+    def _erase(self) -> bool:
+        """Erases deleted values, also in tables that have stopped or are no longer mirrored. Returns whether the time ran out."""
+        deadline = time.monotonic() + self._lake.limits.pass_seconds
+        for key in self._erasure.due(self._tables):
+            table = self._tables.get(key)
+            is_stopped = table is not None and bool(table.problem) and table.needs_user
+            if table is not None and not is_stopped and (table.mirrored is None or table.mirrored.has_open_work):
+                continue
+            self._erasure.postpone(key)
+            if table is not None and table.mirrored is not None and not is_stopped:
+                with self._guarded(table):
+                    self._erasure.plan(key, table.mirrored.erase(deadline))
+                    _note_location(table)
+            else:
+                self._erase_unmirrored(key, table, deadline)
+            if time.monotonic() >= deadline:
+                return True
+        return False
+
+    def _erase_unmirrored(self, key: Key, stopped: _Table | None, deadline: float) -> None:
+        """A stopped table loses its uncommitted work, which has rows too. It keeps its problem."""
+        if stopped is not None:
+            _unload(stopped)
+        try:
+            self._erasure.plan(key, MirroredTable(self._lake, key, self._origin).erase(deadline))
+        except TableProblem:
+            # The table is not this lakebase's.
+            self._erasure.plan(key, None)
+        except Exception as error:  # noqa: BLE001  # Catalogs raise errors of many libraries.
+            _log.warning("deleted values of %s are not erased yet: %s", label(*key), error)
 
     @property
     def _progress_location(self) -> str:

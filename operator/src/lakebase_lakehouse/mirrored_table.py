@@ -21,9 +21,11 @@ from pyroaring import BitMap
 
 from lakebase_lakehouse.catalogs import Catalog, Key
 from lakebase_lakehouse.changes import Blocks, Cursor, merge
-from lakebase_lakehouse.iceberg_table import IcebergTable
+from lakebase_lakehouse.erasure import AT_ONCE
+from lakebase_lakehouse.iceberg_table import IcebergTable, now_ms
 from lakebase_lakehouse.lake_rows import LakeFiles, LakeRows, Limits
-from lakebase_lakehouse.postgres_tables import Heap, SourceTable
+from lakebase_lakehouse.parquet_files import arrow_schema
+from lakebase_lakehouse.postgres_tables import OWN_PREFIX, Heap, SourceTable
 from lakebase_lakehouse.row_index import IndexFile, chunks
 from lakebase_lakehouse.shape import Shape, State, follow, new_columns, schemas
 from lakebase_lakehouse.source import Source, TableProblem
@@ -109,6 +111,11 @@ class MirroredTable:
     def is_writer(self) -> bool:
         """Whether `claim` has succeeded."""
         return self._rows is not None
+
+    @property
+    def has_open_work(self) -> bool:
+        """Whether files may have been written for a commit that is yet to come."""
+        return self.is_writer and self.has_uncommitted
 
     @property
     def has_first_copy(self) -> bool:
@@ -206,6 +213,59 @@ class MirroredTable:
             return
         if self._rows.is_changed:
             self._commit_rows(self._committed, Operation.REPLACE)
+
+    def erase(self, deadline: float) -> int | None:
+        """Removes the deleted values whose time has come. Needs no PostgreSQL, and no `claim`. Don't call it with open work.
+
+        deadline: monotonic. Returns when to call it again, as Unix time in milliseconds; None if no such value is left.
+        """
+        table, period_ms = self.iceberg, self._lake.limits.erase_ms
+        if not table.refresh():
+            return now_ms() + period_ms
+        if table.snapshot is not None and not table.is_own:
+            return None
+        times: list[int] = []
+        for location in table.uncommitted_files():
+            # A younger file may be that of a mirror that is about to be replaced by this one.
+            if (due_ms := table.store.written_ms(location) + period_ms) <= now_ms():
+                table.store.delete(location)
+            else:
+                times.append(due_ms)
+        try:
+            # Without an OID, all files are to be replaced anyway, and may be unreadable.
+            times += self._rewrite_old_files(deadline) if self._shape.oid else []
+        except _DAMAGE as error:
+            self.copy_again(error)
+            return now_ms() + period_ms
+        table.sweep()
+        if (replaced_ms := table.replaced_ms) is not None:
+            # While the lakebase is awake, the sweep comes after `keepFor`. It is not woken as often as that.
+            times.append(replaced_ms + max(self._lake.keep_ms, period_ms))
+        return min(times, default=None)
+
+    def _rewrite_old_files(self, deadline: float) -> list[int]:
+        """Returns the times of the files that still have deleted values. A value is deleted later than its file was written."""
+        assert self._committed is not None, "a shape with an OID comes from a commit"
+        assert self.iceberg.loaded is not None, "a table with a state exists"
+        lake, metadata = self._lake, self.iceberg.loaded.metadata
+        schema = metadata.schema()
+        fields = (field for it in metadata.schemas for field in it.fields if not field.name.startswith(OWN_PREFIX))
+        dropped = [it for it in fields if it.field_id not in schema.field_ids]
+        rows = self._rows or LakeRows(self.iceberg, self.iceberg.files().values(), None, lake.scratch, lake.limits)
+        if self._schemas is None:
+            rows.use_schema(schema, arrow_schema(schema))
+        times: list[int] = []
+        for number, location in rows.with_deleted_values(dropped).items():
+            if rows.is_changed and time.monotonic() >= deadline:
+                times.append(AT_ONCE)
+            elif (due_ms := self.iceberg.store.written_ms(location) + lake.limits.erase_ms) <= now_ms():
+                rows.rewrite([number])
+            else:
+                times.append(due_ms)
+        if rows.is_changed:
+            self._commit(Operation.REPLACE, schema, rows.files(), self._committed)
+            rows.is_changed = False
+        return times
 
     def checksum_of_lake(self) -> Checksum:
         """Reads all committed rows, without anything that this object remembers of the files."""

@@ -11,7 +11,9 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pyiceberg import types as iceberg
 from pyiceberg.conversions import to_bytes
+from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
+from pyiceberg.schema import Schema
 from pyiceberg.typedef import Record
 
 from lakebase_lakehouse.store import RangeReader, Store, StoreFailed
@@ -150,6 +152,25 @@ def read_file(store: Store, file: DataFile, schema: pa.Schema, *, by_name: bool 
     except OSError as error:
         # pyarrow's error for a page that it cannot decode. Those of the store are StoreFailed.
         raise pa.ArrowInvalid(f"{file.file_path}: {error}") from error
+
+
+def field_ids_in(store: Store, file: DataFile) -> set[int]:
+    """Returns the IDs of a file's columns. Raises: as `read_file`."""
+    source: Any = RangeReader(store, file.file_path, file.file_size_in_bytes)
+    with pq.ParquetFile(source, pre_buffer=False) as parquet:
+        return set(map(field_id_of, parquet.schema_arrow))
+
+
+def arrow_schema(schema: Schema) -> pa.Schema:
+    """Returns the columns of the data files of a table with this schema."""
+
+    def kind_of(kind: iceberg.IcebergType) -> pa.DataType:
+        if isinstance(kind, iceberg.ListType):
+            return pa.list_(arrow_field("element", kind_of(kind.element_type), kind.element_id))
+        # The annotation says `Schema` for any type.
+        return cast("pa.DataType", schema_to_pyarrow(kind))
+
+    return pa.schema(arrow_field(it.name, kind_of(it.field_type), it.field_id) for it in schema.fields)
 
 
 def _read_groups(store: Store, file: DataFile, schema: pa.Schema, *, by_name: bool) -> Iterator[pa.RecordBatch]:

@@ -37,13 +37,6 @@ SELECT attrelid::int8, attnum, attname::text,
            WHERE (adrelid, adnum, refclassid, refobjid) = (attrelid, attnum, 'pg_class'::regclass, attrelid)) END
 FROM pg_attribute WHERE attrelid = ANY ({ids}) AND attnum > 0 AND NOT attisdropped
 """
-_READ_BY_VIEWS = """
-WITH RECURSIVE reads(view, read) AS (
-    SELECT id, id FROM unnest({ids}) AS id
-    UNION SELECT view, refobjid FROM reads JOIN pg_rewrite r ON ev_class = read AND ev_type = '1'
-          JOIN pg_depend ON (classid, objid, refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass))
-SELECT view::int8, read::int8 FROM reads WHERE view <> read ORDER BY read
-"""
 _TYPES = """
 SELECT t.oid::int8, CASE typnamespace WHEN 11 THEN typname::text ELSE '' END, typbasetype::int8, typtypmod,
        CASE typoutput WHEN 'array_out'::regproc THEN typelem::int8 ELSE 0 END,
@@ -171,16 +164,10 @@ def read_tables(ask: Ask, selection: Selection, remembered: Remembered, money_di
     types = _read_types(ask, {row[2] for rows in attributes.values() for row in rows})
     left_out = find_left_out(
         selection,
-        _read_column_names(ask, relations) if selection.exclude_columns or selection.only_columns else [],
+        _read_column_names(ask, relations) if selection.leaves_out_columns else [],
         {oid: [it.oid for it in found] for oid, found in children.items() if oid},
         remembered,
     )
-    views = [it.oid for it in families if it.kind == "m" and not matches(selection.only_columns, it.label)]
-    revealed = {
-        view: relations[read].label
-        for view, read in (ask(_READ_BY_VIEWS.format(ids=_ids(views))) if views and left_out.names else ())
-        if read in relations and any(it.oid in left_out.names for it in family(relations[read], set()))
-    }
 
     def table(root: _Relation, members: list[_Relation]) -> SourceTable:
         rows = [row for member in members for row in attributes[member.oid]]
@@ -204,10 +191,11 @@ def read_tables(ask: Ask, selection: Selection, remembered: Remembered, money_di
         )
         heaps = (Heap(it.oid, quoted(it.schema, it.name), it.file, it.attached_by) for it in members if it.kind in "rm")
         refusal = _obstacle(members, columns) or _wrong_type(selection, root, columns)
-        if root.oid in revealed:
+        # Dependencies cannot tell: a function has none on what it reads, and a view may have changed since the last refresh.
+        if root.kind == "m" and selection.leaves_out_columns and not matches(selection.only_columns, root.label):
             refusal = (
-                f"it is computed from {revealed[root.oid]}, of which columns are left out: list its own in "
-                "spec.lakehouse.onlyColumns, or remove it from tables"
+                "it may show columns that are left out: list its own in spec.lakehouse.onlyColumns, "
+                "or remove it from spec.lakehouse.tables"
             )
         return SourceTable(
             root.oid,

@@ -16,6 +16,8 @@ from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import LocalStore, from_url
 from pyiceberg.io import FileIO, InputFile, InputStream, OutputFile, OutputStream
 
+from lakebase_lakehouse.kms_check import check_kms_key, kms_key
+
 _RETRY_SECONDS = 30
 """A request is repeated for so long. Then its table has a problem, and is tried again later."""
 _MESSAGE_CHARACTERS = 400
@@ -34,6 +36,8 @@ class Store(FileIO):
         super().__init__()
         self.url = url.rstrip("/")
         self._directory = Path(self.url.removeprefix("file://")) if url.startswith("file://") else None
+        # S3 Tables is Amazon's, and admits only a table's own files.
+        self._is_key_unchecked = url.startswith("s3://") and self.can_delete and bool(kms_key())
         with self._requesting():
             if self._directory is not None:
                 self._objects = LocalStore(self._directory, mkdir=True)
@@ -59,6 +63,11 @@ class Store(FileIO):
         with self._requesting():
             return obstore.head(self._objects, self._key(location))["size"]
 
+    def written_ms(self, location: str) -> int:
+        """Returns when an object was written, as Unix time in milliseconds."""
+        with self._requesting():
+            return int(obstore.head(self._objects, self._key(location))["last_modified"].timestamp() * 1000)
+
     def get_range(self, location: str, start: int, length: int) -> bytes:
         """Returns a part of an object."""
         with self._requesting():
@@ -68,6 +77,11 @@ class Store(FileIO):
         """Writes an object durably and all at once. Returns False if it exists, and was not to be replaced."""
         key = self._key(location)
         content.seek(0)
+        if self._is_key_unchecked:
+            with self._requesting():
+                check_kms_key(empty := f"{self.url}/_lakebase/kms-check")
+            self.delete(empty)
+            self._is_key_unchecked = False
         with self._requesting():
             try:
                 if self._directory is not None:

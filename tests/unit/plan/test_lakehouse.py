@@ -1,17 +1,21 @@
 """What the planner does for `spec.lakehouse`, and what it says of it."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
+from control_plane.acts import SLEEPY
 from control_plane.clusters import demo
 from control_plane.scenes import look, serving
 from lakebase_operator.api.lakehouse import STARTING, MirrorReport
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.plan.certificate_model import Certificates, RenewAuthority
 from lakebase_operator.plan.model import EnsureMember, Observed, ObservedMember
+from lakebase_operator.plan.operations.sleep import phases
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.plan.roles_model import DeclareRoles, LeftOutNote
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import LAKE_ROLES
 
@@ -103,3 +107,33 @@ def test_mistake_in_the_manifest_says_what_to_write(fields: dict[str, object], a
     """Each of these would otherwise match no table, or put a password into a ConfigMap."""
     with pytest.raises(ManifestError, match=advice):
         demo(lakehouse=LAKE | fields)
+
+
+def test_left_out_columns_that_the_mirror_reports_are_noted_in_postgres(running: Observed) -> None:
+    """A backup then has them. The user has declared nothing new, so no condition names the entry."""
+    report = MirrorReport(position=7, unsaved_left_out="names")
+
+    made = plan(CLUSTER, replace(running, reports={"demo-lakehouse": LastReport(report)}))
+
+    assert [LeftOutNote("names") in it.entries for it in made.steps if isinstance(it, DeclareRoles)] == [True]
+    assert "left-out" not in str(made.status.conditions)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("due_in_ms", "wakes"), [(1, False), (0, True)])
+def test_sleeping_lakebase_wakes_to_erase_deleted_rows(
+    due_in_ms: int, wakes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: they stayed in the lake for as long as it slept."""
+    # The simulation has no mirror, so its role was never applied.
+    monkeypatch.setattr(phases, "pending_entries", Mock(return_value=[]))
+    world = serving(compute=SLEEPY)
+    world.fall_asleep()
+    seen = look(world)
+    assert seen.stored is not None
+    assert seen.status.sleep is not None
+    status = seen.status.but(sleep=seen.status.sleep.but(erase_lake_ms=seen.now_ms + due_in_ms))
+
+    made = plan(demo(compute=SLEEPY, lakehouse=LAKE), replace(seen, stored=replace(seen.stored, status=status)))
+
+    assert made.status.is_waking == wakes

@@ -44,6 +44,8 @@ class SleepState(OperatorModel):
     """In the phase `asleep`: the last commit before the computes were removed."""
     storage: StorageSleep | None = Field(default=None, exclude_if=lambda value: value is None)
     """In the phase `asleep`, with `compute.storageSleepAfter`."""
+    erase_lake_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
+    """When it wakes to erase deleted rows from the lake."""
 
 
 class PauseState(OperatorModel):

@@ -183,6 +183,11 @@ class Selection:
     only_columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
     column_types: tuple[ColumnType, ...] = ()
 
+    @property
+    def leaves_out_columns(self) -> bool:
+        """Whether any rule keeps columns from the lake."""
+        return bool(self.exclude_columns or self.only_columns)
+
 
 def label(*names: str) -> str:
     """Returns the name of a table or a column as manifests and reports write it."""
@@ -263,6 +268,10 @@ class MirrorReport:
     is_verifying: bool = False
     unnamed_views: tuple[str, ...] = ()
     """The first materialized views that are not mirrored, because only a pattern of `tables` matches them."""
+    unsaved_left_out: str = ""
+    """The names of the left-out columns, while the comment on pg_walinspect lacks them. The operator writes this text there."""
+    erase_ms: int | None = None
+    """When the mirror next has to run to erase deleted values, as Unix time in milliseconds; None if the lake has none."""
 
     @property
     def summary(self) -> str:

@@ -37,6 +37,15 @@ class LakehouseRole:
     name: str = LAKEHOUSE_ROLE
 
 
+@dataclass(frozen=True)
+class LeftOutNote:
+    """The comment on pg_walinspect, in which the mirror's memory of the left-out columns travels with each backup."""
+
+    text: str = field(default="", repr=False)
+    name: str = "left-out columns"
+    ensure: Ensure = Ensure.PRESENT
+
+
 class RotatedRole(DeclaredRole):
     """A declared role of which only the password is to be set: what was changed with SQL since its entry was applied stays."""
 
@@ -83,7 +92,9 @@ class TenantLogins:
     ensure: Ensure = Ensure.PRESENT
 
 
-Entry = DeclaredRole | DeclaredDatabase | PoolerRole | LakehouseRole | Tenant | TenantLogins | AuthorityNote
+Entry = (
+    DeclaredRole | DeclaredDatabase | PoolerRole | LakehouseRole | LeftOutNote | Tenant | TenantLogins | AuthorityNote
+)
 
 
 @dataclass(frozen=True)
@@ -131,7 +142,7 @@ class RolesReply:
 
 def label(entry: Entry) -> str:
     """Names an entry in the status and in messages."""
-    if isinstance(entry, Tenant | TenantLogins):
+    if isinstance(entry, Tenant | TenantLogins | LeftOutNote):
         return label_of_holder(entry.holder) if isinstance(entry, Tenant) else entry.name
     return f"{'database' if isinstance(entry, DeclaredDatabase) else 'role'} {entry.name}"
 
@@ -165,7 +176,7 @@ def is_tenancy(entry_label: str) -> bool:
 def secret_of(entry: Entry) -> str:
     """The name of the entry's password; empty if it needs none. That of the poolers is no valid name of a Secret."""
     if entry.ensure is Ensure.ABSENT or isinstance(
-        entry, DeclaredDatabase | LakehouseRole | Tenant | TenantLogins | AuthorityNote
+        entry, DeclaredDatabase | LakehouseRole | LeftOutNote | Tenant | TenantLogins | AuthorityNote
     ):
         return ""
     if isinstance(entry, PoolerRole):

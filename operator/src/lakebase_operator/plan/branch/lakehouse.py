@@ -4,9 +4,10 @@ Both have no state, so the status grants nothing for them. Nothing but the sleep
 """
 
 from lakebase_operator import naming
-from lakebase_operator.api.lakehouse import STARTING, Lakehouse, MirrorReport
+from lakebase_operator.api.lakehouse import STARTING, Lakehouse
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import Condition
+from lakebase_operator.plan.branch.lakehouse_report import mirror_report
 from lakebase_operator.plan.branch.rollout import keep_member
 from lakebase_operator.plan.cluster.extensions import wanted_preloads
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
@@ -20,8 +21,6 @@ from lakebase_operator.resources.site import LAKE_ROLES
 _TYPE = "Lakehouse"
 _LAG_MS_MAX = 120_000
 """With two rounds more, a larger lag makes the condition false."""
-_SILENT_MS_MAX = 10_000
-"""The mirror's threads share one interpreter, so a busy one may miss an answer."""
 
 
 def keep_lakehouse(draft: Draft, _log: Log) -> None:
@@ -49,18 +48,20 @@ def lacks_commits(draft: Draft, log: Log) -> bool:
     """Whether the lake is yet to get commits, which it would not during a sleep. Tables that wait for the user do not count."""
     if draft.spec.lakehouse is None:
         return False
-    report = _report(draft)
+    report = mirror_report(draft)
     return report is None or bool(report.problem) or report.position < log.commit_lsn
 
 
 def is_verifying(draft: Draft) -> bool:
     """Whether `lakehouse verify` runs. Its session is on the mirror's replica, whose activity does not count as use."""
-    report = _report(draft)
+    report = mirror_report(draft)
     return report is not None and report.is_verifying
 
 
-def _report(draft: Draft) -> MirrorReport | None:
-    return draft.report_of(naming.lakehouse(draft.name), MirrorReport, _SILENT_MS_MAX)
+def next_erasure_ms(draft: Draft) -> int | None:
+    """When the mirror next has to run to erase deleted values; None if the lake has none."""
+    report = mirror_report(draft)
+    return report and report.erase_ms
 
 
 def _conditions(draft: Draft, _log: Log) -> list[Condition]:
@@ -78,7 +79,7 @@ def _judge(draft: Draft, declared: Lakehouse) -> tuple[str, str]:
         member = draft.observed.members.get(name)
         if member is not None and (why := member.start_problem or ("" if member.running else member.exit)):
             return "MirrorFailing", f"{name}: {why}"
-    report = _report(draft)
+    report = mirror_report(draft)
     if report is None or report.problem == STARTING:
         return "MirrorStarting", f"{naming.lakehouse(draft.name)} does not answer yet"
     if report.problem:

@@ -13,6 +13,7 @@ from lakebase_operator.api.extension_needs import AUDIT
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure, EntryRecord, Inheritance
 from lakebase_operator.api.status import Condition, Identity
 from lakebase_operator.plan.branch.inherited_entries import first_records, inheritance_of
+from lakebase_operator.plan.branch.lakehouse_report import mirror_report
 from lakebase_operator.plan.branch.tenants import refusal_of, remade_labels, tenant_entries, undecided_labels
 from lakebase_operator.plan.cluster.extensions import note_extensions, unconfirmed, wanted_preloads
 from lakebase_operator.plan.core.admission import Work, held_by
@@ -26,6 +27,7 @@ from lakebase_operator.plan.roles_model import (
     DeclareRoles,
     Entry,
     LakehouseRole,
+    LeftOutNote,
     PoolerRole,
     RolesReply,
     RotatedRole,
@@ -195,7 +197,8 @@ def has_pooler_role(draft: Draft) -> bool:
 
 def _conditions(draft: Draft, _log: Log) -> list[Condition]:
     """The condition `RolesApplied`; none if nothing is declared. A Database has its own condition, until it is deleted."""
-    pending, records = [it for it in pending_entries(draft) if not is_tenancy(it)], _records(draft).values()
+    pending = [it for it in pending_entries(draft) if not is_tenancy(it) and it != label(LeftOutNote())]
+    records = _records(draft).values()
     own = [it for it in records if not is_tenancy(it.entry) or it.entry == _FORMER_TENANTS]
     failed = [f"{it.entry}: {it.problem}" for it in own if it.problem and it.entry not in pending]
     if all(is_tenancy(label(it)) for it in _entries(draft)) and not any(
@@ -215,6 +218,8 @@ def _entries(draft: Draft) -> tuple[Entry, ...]:
     if (lake := draft.spec.lakehouse) is not None:
         written = digest(lake.model_dump_json(exclude_defaults=True))
         declared += (LakehouseRole(Ensure.PRESENT, mirrored_database(draft.spec, lake), written),)
+        if (report := mirror_report(draft)) is not None and report.unsaved_left_out:
+            declared += (LeftOutNote(report.unsaved_left_out),)
     elif label(LakehouseRole()) in _records(draft):
         declared += (LakehouseRole(),)
     declared += _authority_note(draft)
@@ -350,6 +355,8 @@ def _digest(identity: Identity | None, entry: Entry) -> str:
             text = entry.ensure
         case LakehouseRole():
             text = f"{entry.ensure} {entry.declaration}"
+        case LeftOutNote():
+            text = entry.text
         case Tenant():
             text = f"{entry.name} {entry.is_declared_name} {entry.namespace_max} {entry.connection_limit}"
         case TenantLogins():

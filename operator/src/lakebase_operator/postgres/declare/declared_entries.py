@@ -21,6 +21,7 @@ from lakebase_operator.plan.roles_model import (
     DeclareRoles,
     Entry,
     LakehouseRole,
+    LeftOutNote,
     PoolerRole,
     RolesReply,
     RotatedRole,
@@ -185,6 +186,7 @@ def _changes(
         if isinstance(entry, DeclaredDatabase):
             yield entry, partial(declared_databases.ensure_database, entry, partial(session, where))
     yield from ((it, partial(declared_roles.ensure_lakehouse, it)) for it in present if isinstance(it, LakehouseRole))
+    yield from ((it, partial(declared_roles.note_left_out, it)) for it in present if isinstance(it, LeftOutNote))
     yield from ((it, partial(declared_roles.note_authority, it)) for it in entries if isinstance(it, AuthorityNote))
     for entry in absent:
         if isinstance(entry, DeclaredRole):

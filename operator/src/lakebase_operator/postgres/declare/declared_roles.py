@@ -9,7 +9,7 @@ from lakebase_operator.api.lakehouse import INSPECTION_DATABASE
 from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION
 from lakebase_operator.api.roles import DeclaredRole
 from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
-from lakebase_operator.plan.roles_model import AuthorityNote, LakehouseRole
+from lakebase_operator.plan.roles_model import AuthorityNote, LakehouseRole, LeftOutNote
 from lakebase_operator.postgres.connection import Connection
 from lakebase_operator.postgres.declare.tenant_databases import refuse_if_tenant
 from lakebase_operator.postgres.scram_verifiers import set_password
@@ -182,6 +182,11 @@ def drop_lakehouse(connection: Connection) -> None:
     with connection.transaction():
         if exists(connection, LAKEHOUSE_ROLE):
             connection.execute(SQL("DROP OWNED BY {0}; DROP ROLE {0}").format(Identifier(LAKEHOUSE_ROLE)))
+
+
+def note_left_out(note: LeftOutNote, connection: Connection) -> None:
+    """Writes the comment that a mirror reads at its start. Unlike the mirror's role, the extension is never dropped."""
+    connection.execute(SQL("COMMENT ON EXTENSION pg_walinspect IS {}").format(note.text))
 
 
 def note_authority(note: AuthorityNote, connection: Connection) -> None:

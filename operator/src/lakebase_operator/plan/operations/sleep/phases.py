@@ -12,7 +12,7 @@ from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch.endpoints import SETTLE_MS, endpoints_for, proxy_name, shared_proxy, usable_proxy
 from lakebase_operator.plan.branch.fence import fence_to_nobody
-from lakebase_operator.plan.branch.lakehouse import is_verifying, lacks_commits
+from lakebase_operator.plan.branch.lakehouse import is_verifying, lacks_commits, next_erasure_ms
 from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch.terms import is_known_as_main, is_term_taken, known_term, record
 from lakebase_operator.plan.branch.unlogged_rows import STOP_MS_MAX, awaited_for_unlogged_rows
@@ -41,6 +41,7 @@ PHASE_MS_MAX = 15_000
 PROXY_SILENT_MS_MAX = 30_000
 """A lakebase whose proxy is silent for this long wakes, since no client could wake it. Replacing the proxy's pod takes less."""
 
+_ERASING = "the lakehouse has deleted rows to erase"
 _NEED_PRIMARY = (
     RequestKind.SWITCHOVER,
     RequestKind.FAILOVER,
@@ -132,6 +133,8 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
         yield Awake("LakehouseVerifying", "`lakehouse verify` compares the tables")
     if lacks_commits(draft, log):
         yield Awake("LakehouseBehind", "the lakehouse is yet to get the last commits")
+    if _has_come(draft, next_erasure_ms(draft)):
+        yield Awake("LakehouseBehind", _ERASING)
     if not draft.site.local_proxy and not usable_proxy(draft):
         yield Awake("NoDoor", f"{proxy_name(draft)} does not answer, so no client could wake the lakebase")
     for name, proxy in sorted(draft.observed.proxies.items()):
@@ -143,6 +146,8 @@ def _reasons_to_wake(draft: Draft, log: Log, sleep: SleepState) -> Iterator[str]
     yield from (need.message for need in _needs(draft))
     if is_term_taken(draft, log):
         yield "another primary has taken over meanwhile"
+    if draft.spec.lakehouse is not None and _has_come(draft, sleep.erase_lake_ms):
+        yield _ERASING
     has_forgotten = log.is_fenced(draft.stored.term, NOBODY) and log.commit_lsn < parse_lsn(sleep.commit_lsn)
     if has_forgotten and not draft.stored.is_storage_asleep:
         # Page servers, and so branches and backups, get only what a safekeeper knows to be committed.
@@ -151,6 +156,10 @@ def _reasons_to_wake(draft: Draft, log: Log, sleep: SleepState) -> Iterator[str]
     stays = draft.stored.is_storage_asleep and shared_proxy(draft.spec, draft.observed.host)
     if is_proxy_silent(draft) and not stays:
         yield f"{proxy_name(draft)} does not answer"
+
+
+def _has_come(draft: Draft, time_ms: int | None) -> bool:
+    return time_ms is not None and time_ms <= draft.observed.now_ms
 
 
 def _close(draft: Draft, log: Log, sleep: SleepState) -> None:
@@ -171,6 +180,7 @@ def _close(draft: Draft, log: Log, sleep: SleepState) -> None:
     if has_settled and all(last.now is not None for last in _activities(draft).values()):
         term, commit_lsn = known_term(stored.term, log.term) + 1, format_lsn(highest_commit_lsn_seen(draft, log))
         asleep = SleepState(phase=SleepPhase.ASLEEP, since_ms=draft.observed.now_ms, commit_lsn=commit_lsn)
+        asleep = asleep.but(erase_lake_ms=next_erasure_ms(draft))
         draft.grant(sleep=asleep, term=term, fenced_term=term, primary="", computes=(), unproven=(stored.primary,))
         draft.event("FellAsleep", "the database is unused: its computes are removed until a client connects")
 
