@@ -25,10 +25,10 @@ def test_a_declared_query_is_served_without_a_restart(lakebase: Lakebase) -> Non
 def test_kubectl_logs_has_postgresqls_log_as_json(lakebase: Lakebase) -> None:
     """The agent's own lines are beside it."""
     with pytest.raises(CommandFailed):
-        sql(lakebase, "SELECT 1 / 0")
+        sql(lakebase, "SELECT true::int / false::int")
 
     def failed_statements() -> list[object]:
         lines = lakebase.namespace.kubectl("logs", lakebase.primary()).splitlines()
         return [json.loads(line).get("statement") for line in lines if line.startswith("{")]
 
-    wait_for("the statement", lambda: "SELECT 1 / 0" in failed_statements(), 30)
+    wait_for("the statement", lambda: "SELECT true::int / false::int" in failed_statements(), 30)

@@ -35,7 +35,7 @@ create function trap() returns int immutable language plpgsql as $$ begin
         perform own.attempt('set role none'), own.attempt('set session authorization default');
         perform set_config('TimeZone', 'Asia/Tokyo', false);
         assert not own.attempt('table pg_authid'), 'the trap has read the passwords';
-        raise warning 'the trap has run without rights';
+        raise log 'the trap has run without rights';
     end if;
     return 1;
 end $$;

@@ -4,14 +4,19 @@
 """
 
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 
 import psycopg
 import pytest
 
 from lakebase_operator.platform.local import procfs
+from lakebase_operator.postgres.connection import ask, session
+from lakebase_operator.postgres.declare.text_indexes import rebuild
+from lakebase_operator.postgres.inspect.collations import sorted_otherwise
 from lakebase_testing.clients import create_table
-from lakebase_testing.local import LocalLakebase, load, time_of_first_write
+from lakebase_testing.local import LocalLakebase, load, superuser_dsn, time_of_first_write
+from lakebase_testing.postgres import Connection
 from lakebase_testing.sort_order import AS_ENGLISH, SWEDISH, WORDS, missed_words
 from lakebase_testing.waiting import wait_for
 
@@ -41,9 +46,39 @@ def lakebase() -> Iterator[LocalLakebase]:
 @pytest.mark.promise("Indexes of another sort order are rebuilt")
 def test_the_next_primary_rebuilds_the_indexes_of_an_outdated_collation(lakebase: LocalLakebase) -> None:
     """The operator checks each new primary, since its image may have another version of ICU or glibc."""
-    with psycopg.connect(lakebase.dsn(), dbname="words", autocommit=True) as connection:
-        wait_for("the rebuild", lambda: missed_words(connection) == 0)
+    dsn = lakebase.dsn()
+
+    def admitted() -> Connection | None:
+        with suppress(psycopg.OperationalError):
+            return psycopg.connect(dsn, dbname="words", autocommit=True)
+
+    with wait_for("the rebuild", admitted) as connection:
+        assert missed_words(connection) == 0
     lakebase.wait_status("the condition to end", lambda status: not status.reason("SortOrderChanged"))
+
+
+@pytest.mark.promise("No client is admitted to an index of another sort order")
+def test_only_superusers_may_use_an_outdated_collation(lakebase: LocalLakebase) -> None:
+    """Regression: clients missed rows until the operator had checked a new primary, and after a failed rebuild."""
+    dsn, refusal = (lakebase.dsn(), "only superusers are admitted until the indexes on text are rebuilt")
+    where = superuser_dsn(lakebase.directory, "demo-0")
+    # The operator's own check of this primary must be over, or it would repair the database.
+    wait_for("the check", lambda: sorted_otherwise(partial(ask, where)) == ())
+    with psycopg.connect(where, dbname="postgres", autocommit=True) as connection:
+        connection.execute(f"CREATE DATABASE late {SWEDISH}")
+    with psycopg.connect(where, dbname="late", autocommit=True) as connection:
+        connection.execute(WORDS + "update pg_collation set collversion = '1.0' where collname = 'de-x-icu'")
+        with closing(psycopg.connect(dsn, dbname="late")) as client, pytest.raises(psycopg.Error, match=refusal):
+            client.execute("""select max(word collate "de-x-icu") from words""")
+        connection.execute(f"{AS_ENGLISH} and datname = 'late'")
+
+    with pytest.raises(psycopg.OperationalError, match=refusal):
+        psycopg.connect(dsn, dbname="late")
+
+    with session(where, "late") as connection:
+        rebuild(connection)
+    with psycopg.connect(dsn, dbname="late") as client:
+        assert missed_words(client) == 0
 
 
 @pytest.mark.promise("A killed primary without a replica starts again from storage, and no commit is lost")

@@ -136,6 +136,7 @@ def test_a_query_has_its_roles_rights_and_fails_alone(lakebase: LocalLakebase) -
         "permission denied to set role": query("climbs", "reset role; set role postgres; select 1 as one"),
         "is a superuser": query("mighty", "select 1 as one", role="boss"),
         "does not exist": query("nobody", "select 1 as one", role="missing"),
+        "SQLSTATE 22P02": query("quotes", "select region::int as one from orders"),
         "is no number": query("text", "select 'x' as word"),
         "cannot name a metric": query("unnamed", "select 1"),
         "there is no column": query("unlabelled", "select 1 as one", labels=["other"]),
@@ -219,7 +220,7 @@ def test_top_statements_are_not_read_from_a_view_of_a_user(lakebase: LocalLakeba
 @pytest.mark.promise("PostgreSQL's log is copied as one line of JSON for each entry")
 def test_the_log_is_copied_as_json_and_stays_in_its_file(lakebase: LocalLakebase) -> None:
     """A statement with line breaks stays within one line of JSON."""
-    statement = "select 1 / 0 /*\nFATAL:  forged */"
+    statement = "select true::int / false::int /*\nFATAL:  forged */"
     primary = lakebase.status().primary
     with lakebase.connect() as connection:
         pid = connection.info.backend_pid
@@ -239,6 +240,40 @@ def test_the_log_is_copied_as_json_and_stays_in_its_file(lakebase: LocalLakebase
     # The agent writes the file after it has handed the copy to another thread.
     file = lakebase.directory.volume(primary) / "data" / "postgres.log"
     wait_for("the line in the file", lambda: "ERROR:  division by zero" in file.read_text())
+
+
+@pytest.mark.promise("PostgreSQL's log has no values, unless you ask for them")
+def test_errors_are_logged_without_their_values(lakebase: LocalLakebase) -> None:
+    """Regression: rows and passwords of failed statements reached the cluster's log. The client's error keeps them."""
+    failing = {
+        "insert into pins values ('hush')": 'violates unique constraint "pins_pkey"',
+        "select pin::int from pins": 'invalid input syntax for type integer: "..."',
+        "select '[hush]'::json": "invalid input syntax for type json",
+        "alter role pg_monitor password hush": 'syntax error at or near "..."',
+        "alter role nobody password 'hush'": "STATEMENT:  alter role nobody password ...",
+        "do $$ begin raise 'is %', (table pins) using errcode = '42501'; end $$": "inline_code_block line 1 at RAISE",
+        "do $$ begin execute $a$select missing, 'hush'$a$; end $$": "QUERY:  select missing, ...",
+        "copy pins (pin) from program 'echo hush'": "CONTEXT:  COPY pins, line 1",
+    }
+    primary = lakebase.status().primary
+    with psycopg.connect(superuser_dsn(lakebase.directory, primary), autocommit=True) as connection:
+        connection.execute("create temp table pins (pin text primary key); insert into pins values ('hush')")
+        for statement in failing:
+            with pytest.raises(psycopg.Error):
+                connection.execute(statement.encode())
+        with pytest.raises(psycopg.Error, match="hush"):
+            connection.execute("select %s::int", ["hush"])
+        connection.execute("do $$ begin raise warning 'hush'; end $$; set log_statement = 'all'")
+        connection.execute("select 'asked for'; set log_statement = none; set log_error_verbosity = verbose")
+        with pytest.raises(psycopg.Error):
+            connection.execute("select ('in' || ' full')::int")
+
+    file, copy = (lakebase.directory.volume(primary) / "data" / "postgres.log", lakebase.directory.log(primary))
+    wait_for("the last error", lambda: all("in full" in it.read_text() for it in (file, copy)))
+    assert [line for it in (file, copy) for line in it.read_text().splitlines() if "hush" in line] == []
+    assert [
+        it for it in (*failing.values(), "select 'asked for'", "SQLSTATE 23505") if it not in file.read_text()
+    ] == []
 
 
 @pytest.mark.promise("No switchover, failover or stop waits for a query for metrics")

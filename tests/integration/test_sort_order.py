@@ -50,16 +50,19 @@ def rebuild(server: StockServer) -> None:
     rebuild_all(partial(session, server.dsn()), is_upgraded=False)
 
 
-def test_an_outdated_collation_counts_only_if_it_is_used(server: StockServer) -> None:
-    """Unused collations are many, and harmless."""
-    run(server, "update pg_collation set collversion = '1.0' where collname = 'de-x-icu'")
-    assert outdated(server) == ()
+def test_an_outdated_collation_causes_a_rebuild_only_if_it_is_used(server: StockServer) -> None:
+    """Unused collations only get the new version, without which no query could name them."""
+    run(server, "create table t (name text); create index lowered on t (lower(name))")
+    for use, is_rebuilt in (("select", False), ('create table u (name text collate "de-x-icu" primary key)', True)):
+        run(server, f"{use}; update pg_collation set collversion = '1.0' where collname = 'de-x-icu'")
+        assert outdated(server) == ("shop",)
+        with server.connect("shop") as connection:
+            file = value(connection, "select pg_relation_filenode('lowered')")
 
-    run(server, 'create table t (name text collate "de-x-icu" primary key)')
-    assert outdated(server) == ("shop",)
+            rebuild(server)
 
-    rebuild(server)
-    assert outdated(server) == ()
+            assert outdated(server) == ()
+            assert (value(connection, "select pg_relation_filenode('lowered')") != file) == is_rebuilt
 
 
 @pytest.mark.parametrize("version", ["'1.0'", "null"])

@@ -78,7 +78,7 @@ impl BoundedFile {
     fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let mut older = OsString::from(path);
         older.push(".1");
-        // Only the owner may read the log: it has the statements that failed, with the passwords in them.
+        // Only the owner may read the log: with `log_statement`, it has values and passwords.
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         let size = file.metadata()?.len();
         Ok(Self { path: path.to_owned(), older: older.into(), file, size, bytes_max })

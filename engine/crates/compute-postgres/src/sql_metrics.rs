@@ -193,13 +193,25 @@ impl Scrape {
                 checked = found.add_row(query, &row);
             }
         });
-        let result = checked.and(answered.map_err(|error| error.to_string())).and_then(|()| self.samples.merge(found));
+        let result = checked.and(answered.map_err(without_values)).and_then(|()| self.samples.merge(found));
         self.record(&query.name, result);
     }
 
     fn record(&mut self, query: &str, result: Result<(), String>) {
         let known = self.errors.entry(query.to_owned()).or_default();
         *known = known.take().or(result.err());
+    }
+}
+
+/// The text of a query's error, for the log. Only errors about rights, objects and limits are sure to quote no row.
+fn without_values(error: SessionError) -> String {
+    match error {
+        SessionError::Refused { sql_state, .. }
+            if !matches!(sql_state.get(..2), Some("25" | "42" | "53" | "55" | "57")) =>
+        {
+            format!("SQLSTATE {sql_state}: run the query to see its error")
+        }
+        error => error.to_string(),
     }
 }
 

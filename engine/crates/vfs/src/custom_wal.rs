@@ -262,7 +262,7 @@ impl Postgres {
             (self.error_code)(NOT_SUPPORTED);
             (self.error_text)(text.as_ptr(), c_int::from(manager), name.as_ptr());
             (self.error_detail)(c"%s".as_ptr(), reason.as_ptr());
-            (self.end_error)(c"custom_wal.rs".as_ptr(), 0, c"XLogInsert".as_ptr());
+            (self.end_error)(null(), 0, c"XLogInsert".as_ptr());
         }
         unreachable!("an error does not return")
     }

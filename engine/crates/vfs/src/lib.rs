@@ -18,6 +18,7 @@
 //! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `sequences.rs` (a clean stop),
 //! `skipped_replay.rs` and `free_space.rs` (replicas), `new_relations.rs` (gaps in WAL), `slow_disk.rs` (dropped writes),
 //! `dropped_wal.rs` (WAL that is not on the disk), `receiver_replies.rs` (fewer messages of a replica),
+//! `server_log.rs` (no values in the log), `sort_order.rs` (outdated collations),
 //! `custom_wal.rs` (WAL of extensions), `wal_budget.rs` and `temporary.rs` (the budgets of the disk), `trust.rs` (start).
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(dead_code, reason = "hooks and constructor would replace the test program's own system calls"))]
@@ -61,11 +62,13 @@ pub mod report;
 mod running_transactions;
 mod sequences;
 mod server;
+mod server_log;
 mod shared_buffers;
 mod skipped_replay;
 mod slots;
 mod slow_disk;
 mod slru;
+mod sort_order;
 #[cfg(not(test))]
 mod streams;
 mod temporary;
@@ -93,6 +96,8 @@ extern "C" fn start(argument_count: core::ffi::c_int, arguments: *const *mut cor
             }
             // SAFETY: the program's arguments, before its `main` reads them.
             unsafe { trust::answer_challenge(argument_count, arguments) };
+            server_log::prepare();
+            sort_order::prepare();
             pooled::prepare();
             skipped_replay::prepare();
             free_space::prepare();

@@ -548,7 +548,7 @@ def _text_rules(draft: Draft) -> _Problems:
         return
     if found.sorted_otherwise:
         text = f"the sort order of text has changed since the indexes of {', '.join(found.sorted_otherwise)} were built"
-        outcome = f"queries may miss rows: {found.problem}" if found.problem else "they are being rebuilt"
+        outcome = f"only superusers are admitted: {found.problem}" if found.problem else "they are being rebuilt"
         yield "SortOrderChanged", f"{text[:MESSAGE_CHARACTERS]}, so {outcome[:REASON_CHARACTERS]}"
     if found.other_locales:
         yield "LocaleDiffers", f"the database {found.other_locales[0]}"[:REASON_CHARACTERS]

@@ -399,7 +399,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "SortOrderChanged": Explanation(
         "The operating system's collations sort text differently than when the indexes were built, so these are rebuilt.",
-        "Queries wait meanwhile. If the rebuild fails, correct what the message names, and restart the primary.",
+        "Meanwhile only superusers are admitted. If the rebuild fails, correct what the message names, and restart the primary.",
     ),
     "LocaleDiffers": Explanation(
         "A database was created with another encoding or locale than the manifest declares, and that cannot change.",

@@ -186,7 +186,7 @@ impl Postgres {
             (self.error_text)(
                 c"Lakebase cannot find the template of the new database in the directory \"base\"".as_ptr(),
             );
-            (self.end_error)(c"copied_database.rs".as_ptr(), 0, c"complete".as_ptr());
+            (self.end_error)(core::ptr::null(), 0, c"complete".as_ptr());
         }
         unreachable!("an error does not return")
     }

@@ -25,6 +25,7 @@
 #include "libpq/pqcomm.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
+#include "postmaster/bgworker.h"
 #include "postmaster/bgwriter.h"
 #include "postmaster/interrupt.h"
 #include "replication/slot.h"
@@ -53,6 +54,33 @@ typedef struct ClientSocket ClientSocket;
 #define BY_MAJOR(in_17, in_18) (OUR_MAJOR == 17 ? (in_17) : (in_18))
 
 EQUAL(PG_MAJORVERSION_NUM, OUR_MAJOR);
+
+/* vfs/src/server_log.rs, sort_order.rs */
+EQUAL(WARNING, 19);
+EQUAL(FATAL, 22);
+EQUAL(PANIC, 23);
+EQUAL(PGERROR_VERBOSE, 2);
+EQUAL(ERRCODE_CANNOT_CONNECT_NOW, 5 | 7 << 6 | 32 << 12 | 3 << 24);
+AT(ErrorData, output_to_client, 5);
+AT(ErrorData, hide_stmt, 6);
+AT(ErrorData, filename, 8);
+AT(ErrorData, domain, 32);
+AT(ErrorData, sqlerrcode, 48);
+AT(ErrorData, message, 56);
+AT(ErrorData, detail, 64);
+AT(ErrorData, detail_log, 72);
+AT(ErrorData, hint, 80);
+AT(ErrorData, context, 88);
+AT(ErrorData, message_id, 104);
+AT(ErrorData, cursorpos, 152);
+AT(ErrorData, internalpos, 156);
+AT(ErrorData, internalquery, 160);
+AT(BackgroundWorker, bgw_name, 0);
+IS(Log_error_verbosity, int);
+IS(log_parameter_max_length_on_error, int);
+IS(EmitErrorReport, void(void));
+IS(GetSessionUserId, Oid(void));
+IS(superuser_arg, bool(Oid));
 
 /* vfs/src/dropped_wal.rs, receiver_replies.rs */
 IS(wal_keep_size_mb, int);

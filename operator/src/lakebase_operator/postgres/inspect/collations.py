@@ -1,7 +1,7 @@
 """Finds the databases whose collations have changed since their indexes were built.
 
 Another version of glibc or ICU may sort text differently, and then an index misses rows. PostgreSQL records the version for each
-database and collation, but only warns the sessions that use them.
+database and collation, and the engine then admits only superusers (`vfs/src/sort_order.rs`).
 """
 
 import json
@@ -23,21 +23,25 @@ WITH used(oid) AS (
     END
 )
 """
+# A query can name a collation that no index uses. Asking ICU takes time, so one collation stands for all of its version.
+_HAS_OTHER_OUTDATED = """EXISTS (
+    SELECT FROM pg_collation WHERE collversion IS NOT NULL GROUP BY collprovider, collversion
+    HAVING min(collversion) <> pg_collation_actual_version(min(oid)))"""
 
 OUTDATED = (
     _COLLATIONS
-    + """
+    + f"""
 , collations AS (
     SELECT array_agg(oid) AS oids FROM outdated HAVING count(*) > 0
 ), comparing_text AS (
     -- Values of these types may contain text, whose collation the index does not name.
     SELECT pg_opclass.oid FROM collations, pg_opclass JOIN pg_am ON pg_am.oid = opcmethod
-    WHERE amname = 'btree' AND opcintype = ANY ('{jsonb,record,anyarray}'::regtype[])
-        OR opcintype = ANY ('{anyrange,anymultirange}'::regtype[])
+    WHERE amname = 'btree' AND opcintype = ANY ('{{jsonb,record,anyarray}}'::regtype[])
+        OR opcintype = ANY ('{{anyrange,anymultirange}}'::regtype[])
             AND EXISTS (SELECT FROM pg_range WHERE rngcollation = ANY (oids))
 )
 SELECT json_build_object(
-    'is_outdated', EXISTS (TABLE collations),
+    'is_outdated', EXISTS (TABLE collations) OR {_HAS_OTHER_OUTDATED},
     'indexes', ARRAY(
         SELECT indexrelid::regclass FROM collations, pg_index JOIN pg_class ON oid = indexrelid
         WHERE oid >= 16384 AND relkind = 'i' AND relpersistence <> 't' AND indisvalid
@@ -59,13 +63,13 @@ REFRESH_VERSIONS = (
     WHERE datname = current_database() AND EXISTS (SELECT FROM outdated WHERE collprovider = 'd')
 )
 UPDATE pg_collation SET collversion = pg_collation_actual_version(oid)
-WHERE oid IN (SELECT oid FROM outdated WHERE collprovider <> 'd')
+WHERE oid IN (SELECT oid FROM outdated WHERE collprovider <> 'd') OR collversion <> pg_collation_actual_version(oid)
 """
 )
 """The statement that records the present versions."""
 
 
 def sorted_otherwise(ask: Ask) -> tuple[str, ...]:
-    """Returns the databases with indexes that may miss rows."""
+    """Returns the databases with a collation of another version."""
     names = json.loads(ask("postgres", DATABASES))
     return tuple(name for name in names if json.loads(ask(name, OUTDATED))["is_outdated"])
