@@ -217,9 +217,18 @@ def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> No
             'statement 2 returned false in column "many"',
         ),
         ("select max(id) > 0 as recent from carts", 'statement 1 returned null in column "recent"'),
+        (
+            (
+                "set default_transaction_read_only = off; create extension dblink schema public;"
+                "do $$ declare why text; begin perform public.dblink_connect('dbname=shop'); "
+                "exception when others then get stacked diagnostics why = pg_exception_detail; "
+                "raise '%', trim(why, chr(10)); end $$"
+            ),
+            'definition of service "a verification connects to no other server" not found',
+        ),
         pytest.param("\\echo not SQL", 'syntax error at or near "\\"', marks=pytest.mark.soak),
     ],
-    ids=["false", "null", "error"],
+    ids=["false", "null", "dblink", "error"],
 )
 def test_users_sql_fails_the_verification(site: Site, sql: str, message: str) -> None:
     """Null fails, too: a comparison with an aggregate is null if the table has lost all rows."""

@@ -52,6 +52,8 @@ impl Process {
             command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_harmless(name)));
         }
         command.env("LAKEBASE_LOG", "warn");
+        // The original's foreign servers are alive. dblink and postgres_fdw fail with this text, whatever address they are given.
+        command.env("LAKEBASE_POSTGRES_SERVICE", "a verification connects to no other server");
         // SAFETY: the function only makes system calls that are allowed between fork and exec.
         unsafe { command.pre_exec(die_when_input_closes) };
         Ok(Process { name, child: command.spawn().context(format!("start {name}"))?, output })

@@ -16,6 +16,8 @@ use crate::config::{PostgresLog, SafekeeperConfig};
 /// With the value `json`, PostgreSQL's log is also copied to standard output. No key of the configuration file, which an older
 /// engine would refuse.
 const LOG_VARIABLE: &str = "LAKEBASE_POSTGRES_LOG";
+/// If set, its value becomes PostgreSQL's `PGSERVICE`. With a service that does not exist, libpq connects nowhere.
+const SERVICE_VARIABLE: &str = "LAKEBASE_POSTGRES_SERVICE";
 
 impl Agent {
     pub(super) fn launch(
@@ -87,6 +89,7 @@ impl Agent {
         if let Some(directory) = &handover_dir {
             environment.push((vfs_abi::ENV_HANDOVER.to_owned(), directory.clone()));
         }
+        environment.extend(std::env::var(SERVICE_VARIABLE).map(|service| ("PGSERVICE".to_owned(), service)));
         environment.extend(service_file.map(|path| ("PGSERVICEFILE".to_owned(), path.display().to_string())));
         environment.extend(inherited.iter().map(|(name, fd)| ((*name).to_owned(), fd.to_string())));
         // Watch PostgreSQL's own certificate, too: once it is renewed, clients must not get the old one until it expires.
