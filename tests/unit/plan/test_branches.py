@@ -266,6 +266,21 @@ def test_a_branch_whose_manifest_allows_jobs_starts_sealed(parameters: dict[str,
     } == {is_sealed}
 
 
+def test_a_branch_admits_no_password_until_the_parents_are_removed() -> None:
+    """Regression: a branch that needed no seal accepted its parent's passwords on the compute's own port."""
+    world = serving()
+    world.declare_branch("a")
+
+    def admits_passwords() -> set[bool]:
+        names = [it.name for it in world.agents.values() if world.members.owners[it.name] == "a"]
+        return {"scram-sha-256" in world.members.manifests[name].files["pg_hba.conf"] for name in names}
+
+    until(world, lambda: bool(admits_passwords()))
+    assert admits_passwords() == {False}
+    world.converge()
+    assert admits_passwords() == {True}
+
+
 @pytest.mark.parametrize("parent", ["", "a"])
 @pytest.mark.long
 def test_branches_that_are_declared_at_once_keep_to_the_limit(monkeypatch: pytest.MonkeyPatch, parent: str) -> None:

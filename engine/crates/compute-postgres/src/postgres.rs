@@ -42,6 +42,9 @@ const SUPERVISOR_MARK: &str = "LAKEBASE_MEMBER";
 /// How often configuration files are checked for changes. A change takes effect after at most this time; each check costs a
 /// `stat` per file.
 const FILES_INTERVAL: Duration = Duration::from_millis(500);
+/// The first checks come faster, for 10 s: the first client of a new branch waits for new access rules.
+const EARLY_FILES_INTERVAL: Duration = Duration::from_millis(10);
+const EARLY_FILES_CHECKS: usize = 1000;
 
 /// What happens to PostgreSQL, in this order; `Gone` is always the last event.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -430,8 +433,10 @@ fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {
 
 /// Makes PostgreSQL read its configuration again whenever one of the files changes. Returns when PostgreSQL has ended.
 fn reload_when_changed(files: &WatchedFiles, pgdata: &Path, processes: &Weak<Processes>) {
-    loop {
-        thread::sleep(FILES_INTERVAL);
+    for interval in
+        std::iter::repeat_n(EARLY_FILES_INTERVAL, EARLY_FILES_CHECKS).chain(std::iter::repeat(FILES_INTERVAL))
+    {
+        thread::sleep(interval);
         let Some(processes) = processes.upgrade() else { return };
         let seen = stamps(&files.paths);
         // Before the postmaster has written its state, it may not handle the signal yet (`PostmasterMain`).

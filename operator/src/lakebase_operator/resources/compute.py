@@ -50,6 +50,7 @@ def compute(
     is_branch: bool = False,
     lacks_operator: bool = False,
     is_sealed: bool = False,
+    is_closed: bool = False,
     holds_jobs: bool = False,
     has_tls: bool | None = None,
     preloaded: Mapping[str, str] | None = None,
@@ -58,6 +59,7 @@ def compute(
 
     lacks_operator: the database was imported, and may not have the operator's role yet.
     is_sealed: PostgreSQL admits only the operator, and starts neither subscriptions nor scheduled jobs.
+    is_closed: PostgreSQL admits only the operator. Unlike a seal, this ends by a reload.
     holds_jobs: a pg_cron that the database's own configuration files load starts no job. Unlike a seal, this ends by a reload.
     has_tls: whether PostgreSQL offers TLS with its member's certificate, if not as the spec alone asks for.
     preloaded: the settings of declared extensions, if not those that the spec alone asks for.
@@ -136,7 +138,7 @@ def compute(
     text, sized = config(reloadable), _sized(spec, site)
     access = {
         "pg_hba.conf": hba(
-            cluster, site, major=major, lacks_operator=lacks_operator, is_sealed=is_sealed, loaded=loaded
+            cluster, site, major=major, lacks_operator=lacks_operator, is_sealed=is_sealed or is_closed, loaded=loaded
         ),
         "pg_ident.conf": ident(site, cluster, loaded),
     }

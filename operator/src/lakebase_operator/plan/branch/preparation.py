@@ -70,6 +70,13 @@ def is_sealed(draft: Draft) -> bool:
     return has_subscriptions or bool(host.declared.on_create_sql) or has_jobs(draft)
 
 
+def is_closed(draft: Draft) -> bool:
+    """Whether computes admit only the operator, because the roles still have the passwords of the parent, or of the past."""
+    host = draft.observed.host
+    keeps_passwords = host is not None and KEEPS_PASSWORDS in host.declared.keeps
+    return draft.borrows and not draft.stored.bootstrap.declared and not keeps_passwords
+
+
 def has_jobs(draft: Draft) -> bool:
     """Whether PostgreSQL may load a scheduler that only a seal holds back."""
     return not _keeps_jobs(draft) and has_scheduled_jobs(draft.spec, wanted_preloads(draft))
@@ -90,14 +97,14 @@ def holds_jobs(draft: Draft) -> bool:
 
 
 def note_prepared(draft: Draft, _log: Log) -> None:
-    """Notes that clients may connect, once the statements have run and the primary is not sealed. Call it after `roll_out`."""
+    """Notes that clients may connect, once the statements have run and the primary is open. Call it after `roll_out`."""
     stored = draft.stored
     if not draft.is_unprepared or not stored.bootstrap.declared or awaits_entries(draft):
         return
     member = draft.observed.members.get(stored.primary)
     is_current = member is not None and member.running and not member.leaving and stored.primary not in draft.outdated
     report, host = draft.compute(stored.primary), draft.observed.host
-    if not is_current or report is None or not is_primary(report, stored.term):
+    if not is_current or stored.primary in draft.unwritten or report is None or not is_primary(report, stored.term):
         return
     state = draft.status.bootstrap.but(is_prepared=True)
     if host is not None and (host.declared.on_create_sql or stored.bootstrap.has_run_statements):

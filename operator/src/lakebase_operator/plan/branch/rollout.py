@@ -19,7 +19,7 @@ from lakebase_operator.plan.branch.bootstrap import lacks_operator
 from lakebase_operator.plan.branch.differences import compare
 from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.branch.pooler_pause import pause_for_restart, pause_poolers
-from lakebase_operator.plan.branch.preparation import holds_jobs, is_sealed
+from lakebase_operator.plan.branch.preparation import holds_jobs, is_closed, is_sealed
 from lakebase_operator.plan.branch.read_scaling import (
     drain_for_restart,
     drop_or_drain,
@@ -200,6 +200,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             is_branch=draft.kind is Kind.NAMED,
             lacks_operator=lacks_operator(draft),
             is_sealed=is_sealed(draft),
+            is_closed=is_closed(draft),
             holds_jobs=holds_jobs(draft),
             has_tls=draft.held and draft.held.has_tls,
             preloaded=wanted_preloads(draft) if preloads else {},
