@@ -17,7 +17,7 @@ FENCED_SECONDS = 5.0
 def test_status_psql_and_logs_work(lakebase: Lakebase) -> None:
     """The commands need neither a pod name nor a password."""
     shown = lakebase.command("status", "--verbose")
-    assert f"connect     postgresql://app@demo-rw.{lakebase.namespace.name}:5432/app\n" in shown
+    assert f"connect     postgresql://app@demo-rw.{lakebase.namespace.name}:5432/app?sslmode=require\n" in shown
     assert "\nlakebase demo  Ready" in shown
     wait_for("the primary's figures", lambda: " connection" in lakebase.command("status").partition("\n")[0])
     assert "PostgreSQL 17" in lakebase.command("psql", text="SELECT version()")

@@ -1,5 +1,6 @@
 """The operator beside a real `migrate`: what it reports and refuses, and its branches, restores, sleep and backups."""
 
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -100,6 +101,13 @@ def test_nothing_that_the_operator_does_breaks_a_migration(lakebase: LocalLakeba
         lakebase.up()
 
 
+def _files_with_password(lakebase: LocalLakebase) -> list[str]:
+    """Searches the bucket, the members' disks and the logs."""
+    search = ["grep", "--recursive", "--files-with-matches", "--devices=skip", "s3cret", lakebase.directory.root]
+    return subprocess.run(search, capture_output=True, text=True, check=False).stdout.split()
+
+
+@pytest.mark.promise("After a migration, the source's password is nowhere in the lakebase or its history")
 @pytest.mark.promise("A migration can be rehearsed on a branch, which never touches the source")
 @pytest.mark.promise("After a restore into an earlier migration, the commands name the undo that brings all back")
 def test_a_branch_is_the_rehearsal_and_a_restore_ends_the_migration(lakebase: LocalLakebase) -> None:
@@ -110,6 +118,11 @@ def test_a_branch_is_the_rehearsal_and_a_restore_ends_the_migration(lakebase: Lo
     """
     with cleared(lakebase), source(TESTED_MAJOR, SMALL) as old:
         migrate(lakebase, "start", "--from", old.url)
+        # No command runs, so the next primary gets the source's password from the operator.
+        primary = lakebase.status().primary
+        killed = lakebase.kill(primary).pid
+        wait_for("the next primary", lambda: lakebase.state(primary).pid not in (None, killed))
+        lakebase.settled()
         with inside(lakebase, "postgres") as connection:
             connection.execute("select pg_create_restore_point('following')")
         old.run("insert into acknowledged (note) select 'later' from generate_series(1, 100)")
@@ -128,6 +141,7 @@ def test_a_branch_is_the_rehearsal_and_a_restore_ends_the_migration(lakebase: Lo
         migrate(lakebase, "finish", "--yes", "--compare=all")
         assert contents(inside(lakebase)) == contents(old.server.connect("shop"))
         assert (old.traces(), old.is_open()) == ([], False)
+        assert _files_with_password(lakebase) == []
 
         lakebase.restore("following")
 

@@ -175,6 +175,13 @@ def test_names_and_logins_outlast_a_failover_a_restore_and_a_sleep(lakebase: Loc
     check()
 
 
+def test_every_uri_demands_tls(lakebase: LocalLakebase) -> None:
+    """Regression: only that of `dsn` did, so a driver that does not ask for TLS got an unencrypted session."""
+    dsn = lakebase.dsn()
+    assert json.loads((lakebase.directory.secrets / "app.json").read_text())["uri"] == dsn
+    assert dsn.rpartition("@")[2] in lakebase.command("status").stdout
+
+
 def test_a_branch_has_neither_the_names_nor_the_logins(lakebase: LocalLakebase) -> None:
     """A branch's superuser can read its key, and must not be able to pose as the lakebase."""
     branch = lakebase.branch("trial")

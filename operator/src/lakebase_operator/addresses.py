@@ -15,6 +15,10 @@ class IpFamily(StrEnum):
     IPV6 = "IPv6"
 
 
+DEMAND_TLS = "?sslmode=require"
+"""Ends the URI of a server that offers TLS."""
+
+
 def family_of(host: str) -> IpFamily:
     """Returns the family of an address without a port. A host name counts as IPv4."""
     return IpFamily.IPV6 if ":" in host else IpFamily.IPV4

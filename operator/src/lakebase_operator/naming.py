@@ -184,6 +184,11 @@ def application(cluster: str) -> str:
     return f"{check_cluster_name(cluster)}-app"
 
 
+def source_password(cluster: str, migration: str) -> str:
+    """Returns the name of the Secret with the password of a migration's source. migration: as its subscription."""
+    return f"{check_cluster_name(cluster)}-migration-{migration.rpartition('_')[2]}"
+
+
 def superuser(cluster: str) -> str:
     """Returns the name of the Secret with the superuser's password."""
     return f"{check_cluster_name(cluster)}-superuser"

@@ -123,7 +123,9 @@ def test_the_port_of_the_option_displaces_an_inner_one(few: range, stopped: Dire
     stopped.ports.write({"read-write": few[0], "read-only": few[1], "operator metrics": few[3], "operator ui": few[4]})
     files, [orders] = DatabaseFiles(stopped.secrets), read_databases((TOP / "examples/database.yaml").read_text())
     files.declare(orders, "127.0.0.1", few[0])
+    files.follow_tls("127.0.0.1", few[0], is_on=True)
     before = json.loads(files.file(orders).read_text())["uri"]
+    assert before.endswith("?sslmode=require")
 
     choose_ports(stopped, few[2], may_move=False)
 

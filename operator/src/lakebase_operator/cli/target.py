@@ -209,6 +209,14 @@ class Target(Protocol):
         """Returns the password in a file or, on Kubernetes, in a Secret."""
         ...
 
+    def source_password(self, migration: str) -> str:
+        """Returns the kept password of a migration's source; empty if there is none."""
+        ...
+
+    def keep_source_password(self, migration: str, password: str | None) -> None:
+        """Stores that password where the operator finds it, outside of the lakebase's data. None removes it."""
+        ...
+
     def page_server_shell(self) -> PageServerShell:
         """Returns a way to run programs beside the first page server."""
         ...

@@ -23,7 +23,7 @@ from lakebase_operator.plan.reports import ComputeReport, LastReport, StorageTro
 from lakebase_operator.platform.activity_poll import ActivityPoll
 from lakebase_operator.platform.branch_list_poll import BranchListPoll
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.migration_poll import MigrationPoll
+from lakebase_operator.platform.migration_poll import MigrationPoll, SourcePassword
 from lakebase_operator.platform.poll import Poll
 from lakebase_operator.platform.progress_poll import ProgressPoll
 from lakebase_operator.platform.proxies import KNOCK_WAIT_MS, BranchKnocks, Knocks, proxy_report
@@ -154,11 +154,17 @@ class MemberPoller:
     """Polls the members, the endpoint and the object storage of one lakebase."""
 
     def __init__(
-        self, clients: Clients, probe: Callable[[], Awaitable[bool]], describe: Describe, store_seconds: float
+        self,
+        clients: Clients,
+        probe: Callable[[], Awaitable[bool]],
+        describe: Describe,
+        store_seconds: float,
+        source_password: SourcePassword | None = None,
     ) -> None:
         """probe: whether a connection through the read-write endpoint reaches PostgreSQL; raises CallFailed.
 
         store_seconds: the interval for polling object storage, until the lakebase's description is found.
+        source_password: None for a command, which only looks.
         """
         self._safekeepers = _RolePolls(lambda name: clients.safekeeper(name).status(self._only_log))
         self._progress = ProgressPoll(clients)
@@ -190,7 +196,7 @@ class MemberPoller:
         self._successor_store = _StorePoll(describe, store_seconds)
         self._describe = describe
         self._store_check = StoreCheck(lambda: self.on_knock())
-        self._migrations = MigrationPoll(clients.address_book.superuser_at)
+        self._migrations = MigrationPoll(clients.address_book.superuser_at, source_password)
         self._tenants = TenantPoll(clients.address_book.superuser_at)
         self._branch_list = BranchListPoll(clients)
         self._sort_order = SortOrder(clients.address_book.superuser_at)

@@ -5,7 +5,7 @@ import secrets
 from dataclasses import asdict, dataclass, replace
 from urllib.parse import quote
 
-from lakebase_operator.addresses import join_address
+from lakebase_operator.addresses import DEMAND_TLS, join_address
 
 _PASSWORD_BYTES = 24
 
@@ -34,7 +34,7 @@ class Login:
     def uri(self) -> str:
         """The connection URI, for libpq and most drivers."""
         credentials = f"{_quoted(self.user)}:{_quoted(self.password)}@" if self.user else ""
-        return f"postgresql://{credentials}{self._place}" + ("?sslmode=require" if self.requires_tls else "")
+        return f"postgresql://{credentials}{self._place}" + (DEMAND_TLS if self.requires_tls else "")
 
     @property
     def json(self) -> str:

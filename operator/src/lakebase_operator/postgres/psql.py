@@ -93,11 +93,6 @@ class Database:
         """Returns another database of the same server."""
         return replace(self, conninfo=make_conninfo(self.conninfo, dbname=name))
 
-    @property
-    def with_password(self) -> str:
-        """The connection string for a subscription."""
-        return make_conninfo(self.conninfo, password=self.password or None)
-
 
 class Session:
     """One psql. The first error ends it, and with it an open transaction. Every method may raise CommandFailed."""

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from urllib.parse import quote
 
+from lakebase_operator.addresses import DEMAND_TLS
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.migration_status import MIGRATION_STREAMS
 from lakebase_operator.api.point_in_time import Time, parse_moment
@@ -168,7 +169,8 @@ def _addresses(situation: Situation) -> Iterator[Row]:
         ("read-only", access.read_only, spec.compute.replicas > 0),
     ):
         if address and is_used:
-            yield Row(label, f"postgresql://{owner}@{address}/{database}" if owner else f"postgresql://{address}")
+            uri = f"postgresql://{owner}@{address}/{database}" if owner else f"postgresql://{address}"
+            yield Row(label, uri + (DEMAND_TLS if access.requires_tls else ""))
     if owner and access.read_write:
         yield Row("password", f"`{access.command('dsn')}` prints the address with its password")
 

@@ -38,6 +38,7 @@ class Access:
     read_pooler: str = ""
     up: str = ""
     """The command that starts a lakebase on one machine; empty on Kubernetes."""
+    requires_tls: bool = False
 
 
 @dataclass(frozen=True)

@@ -47,11 +47,12 @@ def status(lakebase: KubernetesTarget, *, as_json: bool, watch: bool, verbose: b
 
 def _situation(lakebase: KubernetesTarget, found: Object, measurements: Measurements, *, wait: bool) -> Situation:
     """Raises: StatusUnreadable."""
-    status, spec, host = status_of(found), None, None
+    status, spec, host, requires_tls = status_of(found), None, None, False
     # The conditions tell of a manifest that was never valid, and of a branch without its lakebase.
     with suppress(CommandFailed, ApiFailed):
         host = status_of(lakebase.find_host()) if lakebase.is_branch else None
         spec = lakebase.declared_spec() if lakebase.is_branch else lakebase.accepted_spec()
+        requires_tls = lakebase.requires_tls()
 
     def read_metrics(member: str, path: str) -> str:
         return read(metrics_call(lakebase.namespace, member, path), WAIT_SECONDS)
@@ -61,7 +62,7 @@ def _situation(lakebase: KubernetesTarget, found: Object, measurements: Measurem
         lakebase.name,
         status,
         time.time_ns() // 1_000_000,
-        access_to(lakebase.command),
+        access_to(lakebase.command, requires_tls=requires_tls),
         spec,
         host,
         measured=measurements.latest(lakebase.name, status, take, wait=wait),

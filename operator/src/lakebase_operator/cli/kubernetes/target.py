@@ -12,6 +12,7 @@ from typing import cast
 from pydantic import TypeAdapter
 
 from lakebase_operator import naming
+from lakebase_operator.addresses import DEMAND_TLS
 from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.branch import hosted
 from lakebase_operator.api.cluster import ClusterSpec, Declared
@@ -38,6 +39,7 @@ from lakebase_operator.platform.kubernetes.custom_resources import (
     read_request,
     read_status,
 )
+from lakebase_operator.platform.kubernetes.role_secrets import LABEL
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata, texts_of
 from lakebase_operator.postgres.connection import Ask
 from lakebase_operator.postgres.login import Login
@@ -45,7 +47,7 @@ from lakebase_operator.postgres.scram_verifiers import read_password
 from lakebase_operator.postgres.settings import shield
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.resources.backup import list_arguments
-from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
+from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner, new_object, owned_by
 from lakebase_operator.resources.kubernetes.site import CONFIGURATION, DATA, PORTS, POSTGRES_BIN, PodSite
 from lakebase_operator.resources.lakehouse import CONFIG_FILE
 from lakebase_operator.resources.roles import ROLES
@@ -170,10 +172,10 @@ class KubernetesTarget(Target):
         password = read_password(base64.b64decode(encoded), f"`password` in Secret {secret}")
         service = naming.pooler_service if pooler else naming.read_only if read_only else naming.read_write
         port = PORTS[Port.READ_ONLY if pooler and read_only else Port.POSTGRES]
-        requires_tls = self._requires_tls(None if found.secret else stored)
+        requires_tls = self.requires_tls(None if found.secret else stored)
         return Login(f"{service(name)}.{self.namespace}", port, found.name, password, found.database, requires_tls)
 
-    def _requires_tls(self, login_secret: Object | None) -> bool:
+    def requires_tls(self, login_secret: Object | None = None) -> bool:
         """Follows the URI in a Secret that the operator wrote, if the user may read one. A role's Secret has no URI."""
         try:
             if login_secret is None or "uri" not in texts_of(login_secret):
@@ -181,7 +183,7 @@ class KubernetesTarget(Target):
         except ApiFailed as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise
-        return texts_of(login_secret).get("uri", "").endswith("?sslmode=require")
+        return texts_of(login_secret).get("uri", "").endswith(DEMAND_TLS)
 
     def declared_spec(self) -> ClusterSpec:
         return self.manifest().spec
@@ -295,6 +297,21 @@ class KubernetesTarget(Target):
                 f"create it with `{self.command.kubectl('create', 'secret', 'generic', place, '--from-file=password=FILE')}`"
             )
         return base64.b64decode(data["password"]).decode(errors="replace")
+
+    def source_password(self, migration: str) -> str:
+        return texts_of(self.session.get("Secret", naming.source_password(self.name, migration))).get("password", "")
+
+    def keep_source_password(self, migration: str, password: str | None) -> None:
+        name, api = naming.source_password(self.name, migration), self.session.api
+        if password is None:
+            self.session.wait(api.delete("Secret", self.namespace, name))
+            return
+        # Without `blockOwnerDeletion`, which needs a further right.
+        (owner,) = owned_by(Owner(self.name, self.namespace, str(metadata(self.find())["uid"])))
+        owners = [{key: owner[key] for key in ("apiVersion", "kind", "name", "uid")}]
+        meta = {"name": name, "namespace": self.namespace, "labels": {LABEL: self.name}, "ownerReferences": owners}
+        data = {"password": base64.b64encode(password.encode()).decode()}
+        self.session.wait(api.apply(new_object("Secret", {**meta}, data=data)))
 
     def page_server_shell(self) -> PageServerShell:
         pod = naming.page_server(self.name, self.read_status().shards[0].shard)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from lakebase_operator.api.database import Database
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.local.tls import is_tls_on
 from lakebase_operator.plan.branch.tenants import is_answered, refusal_of
 from lakebase_operator.plan.roles_model import Tenant, label
 from lakebase_operator.platform.local.database_files import DatabaseFiles
@@ -64,7 +65,9 @@ def _declare(directory: Directory, files: DatabaseFiles, database: Database) -> 
         record = _record(status, known)
         if record is not None and is_answered(known, record) and not record.problem:
             return known
-    return files.declare(database, directory.loopback, directory.endpoint(READ_WRITE))
+    return files.declare(
+        database, directory.loopback, directory.endpoint(READ_WRITE), requires_tls=is_tls_on(directory)
+    )
 
 
 def _record(status: ClusterStatus, tenant: Tenant) -> EntryRecord | None:

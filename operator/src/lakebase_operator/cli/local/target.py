@@ -40,6 +40,7 @@ from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.invocation import FOR_JSON
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.members import MARK
+from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.postgres.connection import Ask
 from lakebase_operator.postgres.login import Login
@@ -197,6 +198,12 @@ class LocalTarget(Target):
         except (OSError, UnicodeDecodeError) as error:
             why = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
             raise CommandFailed(f"the password in {place} cannot be read: {why}") from None
+
+    def source_password(self, migration: str) -> str:
+        return Passwords(self._directory.secrets).of_source(migration)
+
+    def keep_source_password(self, migration: str, password: str | None) -> None:
+        Passwords(self._directory.secrets).keep_of_source(migration, password)
 
     def page_server_shell(self) -> PageServerShell:
         settings = self._directory.settings()

@@ -14,10 +14,10 @@ def commands_of(key: str) -> Commands:
     return Commands(PLUGIN, lakebase, branch, namespace=namespace)
 
 
-def access_to(command: Commands) -> Access:
+def access_to(command: Commands, *, requires_tls: bool = False) -> Access:
     """The addresses are those for clients inside the cluster, as in `dsn`."""
     name, namespace = command.branch or command.lakebase, command.namespace
     services = (naming.read_write, naming.read_only, naming.pooler_service)
     addresses = [f"{service(name)}.{namespace}:{PORTS[Port.POSTGRES]}" for service in services]
     addresses.append(f"{naming.pooler_service(name)}.{namespace}:{PORTS[Port.READ_ONLY]}")
-    return Access(command, *addresses)
+    return Access(command, *addresses, requires_tls=requires_tls)

@@ -294,7 +294,10 @@ class Fleet(Collector):
             return read_port(target_of(self.objects, namespace, member).address, PORTS[Port.METRICS], path)
 
         measured = self._measurements.latest(name, status, lambda: measure(status, host, read))
-        reach, members = access_to(observed.command), from_observed(observed).members
+        reach, members = (
+            access_to(observed.command, requires_tls=observed.site.requires_tls),
+            from_observed(observed).members,
+        )
         return Situation(observed.name, status, observed.now_ms, reach, snapshot.spec, host, members, measured)
 
     def page_servers(self, name: str) -> AbstractAsyncContextManager[Servers]:

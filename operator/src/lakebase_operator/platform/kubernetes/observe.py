@@ -13,6 +13,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, Declared
+from lakebase_operator.naming import source_password
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.model import Observed, ObservedMember, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem, StorageTrouble
@@ -91,7 +92,13 @@ class Observer:
         owner, settings = self._owner, parts.settings
         wanted = policies(owner, settings.namespace) if settings.has_network_policies else []
         self._policies = [hashed(policy) for policy in wanted]
-        self.poller = MemberPoller(parts.clients, self._probe, self._describe, _STORE_SECONDS)
+        self.poller = MemberPoller(
+            parts.clients,
+            self._probe,
+            self._describe,
+            _STORE_SECONDS,
+            lambda migration: parts.role_secrets.read(source_password(owner.name, migration), ""),
+        )
         # The PodDisruptionBudget that the current observation's status calls for.
         self._budget = hashed(safekeeper_budget(owner, 0))
         # Whether owner references and the removal note match the deletion policy, in the current observation.

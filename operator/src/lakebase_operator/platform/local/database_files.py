@@ -4,6 +4,7 @@ import json
 import logging
 from pathlib import Path
 
+from lakebase_operator.addresses import DEMAND_TLS
 from lakebase_operator.api.database import DATABASES_MAX, Database
 from lakebase_operator.file_presence import is_present
 from lakebase_operator.plan.roles_model import Tenant, label
@@ -22,6 +23,7 @@ class DatabaseFiles:
         self.passwords: dict[str, str] = {}
         """The passwords as of the last `tenants`, by `label`."""
         self._problem = ""
+        self._followed_tls: bool | None = None
 
     def file(self, database: Database) -> Path:
         """Returns the file with a Database's login."""
@@ -31,7 +33,7 @@ class DatabaseFiles:
         """Returns the file with a role's login, if it owns a Database."""
         return next((self._directory / f"{it.resource}.json" for it in self.tenants() or () if it.name == name), None)
 
-    def declare(self, database: Database, host: str, port: int) -> Tenant:
+    def declare(self, database: Database, host: str, port: int, *, requires_tls: bool = False) -> Tenant:
         """Writes a Database's file, which keeps its password. Each write has the entry applied again.
 
         Raises: FileDamaged, NoPassword, OSError.
@@ -41,7 +43,7 @@ class DatabaseFiles:
         if not is_present(file) and len(self._files()) >= DATABASES_MAX:
             raise FileDamaged(f"a lakebase takes at most {DATABASES_MAX} Databases: remove a file of {self._directory}")
         password = _read(file)[1] if is_present(file) else draw_password()
-        _write(file, Login(host, port, database.name, password, database.name))
+        _write(file, Login(host, port, database.name, password, database.name, requires_tls))
         return _read(file)[0]
 
     def declared(self, database: Database) -> Tenant | None:
@@ -54,7 +56,15 @@ class DatabaseFiles:
         """Writes a new address into all files. Raises: FileDamaged, NoPassword, OSError."""
         for file in self._files():
             tenant, password = _read(file)
-            _write(file, Login(host, port, tenant.name, password, tenant.name))
+            _write(file, Login(host, port, tenant.name, password, tenant.name, _demands_tls(file)))
+
+    def follow_tls(self, host: str, port: int, *, is_on: bool) -> None:
+        """Makes the stored URIs demand TLS, or not. Raises: FileDamaged, NoPassword, OSError."""
+        for file in self._files() if is_on != self._followed_tls else ():
+            if _demands_tls(file) != is_on:
+                tenant, password = _read(file)
+                _write(file, Login(host, port, tenant.name, password, tenant.name, is_on))
+        self._followed_tls = is_on
 
     def tenants(self) -> tuple[Tenant, ...] | None:
         """Returns `Observed.tenants`: None while a file cannot be read, since its Database must not pass for deleted."""
@@ -75,6 +85,10 @@ class DatabaseFiles:
 
 def _write(file: Path, login: Login) -> None:
     write_durably(file, json.dumps({**login.parts, "uri": login.uri}), mode=0o600)
+
+
+def _demands_tls(file: Path) -> bool:
+    return str((read_json(file) or {}).get("uri")).endswith(DEMAND_TLS)
 
 
 def _read(file: Path) -> tuple[Tenant, str]:

@@ -13,6 +13,8 @@ from lakebase_operator.platform.local.observe import Observer
 class LocalPlatform(Observer):
     """Observes one local lakebase or branch, and applies steps to it."""
 
+    _is_operator = True
+
     def __init__(
         self, directory: Directory, family: Family | None = None, status_written: Callable[[], None] = lambda: None
     ) -> None:

@@ -4,6 +4,7 @@ All members are polled concurrently, with a timeout. A missing answer is reporte
 """
 
 import time
+from contextlib import suppress
 from dataclasses import replace
 
 from lakebase_operator.api.cluster import Declared
@@ -15,18 +16,20 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.local.directory import Directory, MemberNote
+from lakebase_operator.platform.local.directory import READ_WRITE, Directory, MemberNote
 from lakebase_operator.platform.local.family import Family
-from lakebase_operator.platform.local.files import last_line, read_bytes
+from lakebase_operator.platform.local.files import FileDamaged, last_line, read_bytes
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.local_proxy import Targets
 from lakebase_operator.platform.local.members import MemberState, boot_id, boot_seconds
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.state_files import read_request, read_status
 from lakebase_operator.platform.local.supervisor import describe, running_supervisor
+from lakebase_operator.platform.local.tls import offers_tls
 from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.stored_description import clusters_in, read_description
+from lakebase_operator.postgres.scram_verifiers import NoPassword
 from lakebase_operator.resources.site import Role
 
 _STORE_SECONDS = 1.0
@@ -34,6 +37,9 @@ _STORE_SECONDS = 1.0
 
 class Observer:
     """Observes one lakebase or branch. `status` also observes through it."""
+
+    _is_operator = False
+    """Only the operator keeps the files with logins and passwords current."""
 
     def __init__(self, directory: Directory, family: Family | None = None) -> None:
         """family: the caller keeps it up to date; without it, the branches are as they were at this call.
@@ -45,7 +51,8 @@ class Observer:
         self._site = LocalSite(directory, directory.settings(), self._family.issuing)
         self._clients = Clients(self._site)
         self._jobs = Jobs(directory, self._site.settings)
-        self._poller = MemberPoller(self._clients, self._probe, self._describe, _STORE_SECONDS)
+        password = self._source_password if self._is_operator else None
+        self._poller = MemberPoller(self._clients, self._probe, self._describe, _STORE_SECONDS, password)
         self._ends: dict[str, tuple[str, str]] = {}
 
     async def observe(self, cluster: Declared) -> Observed:
@@ -59,6 +66,8 @@ class Observer:
         host, declared = self._family.host(branch) if branch else None, self._family.declared
         if stored is not None:
             self._site.forget_removed(stored.status)
+        if self._is_operator and stored is not None and not branch:
+            self._follow_tls(is_on=offers_tls(cluster.spec, stored.status))
         began_at = time.monotonic()
         roles = self._roles()
         polled = await self._poller.observe(
@@ -97,6 +106,18 @@ class Observer:
         """Cancels the running job and pending polls, and closes all connections."""
         for part in (self._jobs, self._poller, self._clients):
             await part.close()
+
+    async def _source_password(self, migration: str) -> str:
+        return self._site.passwords.of_source(migration)
+
+    def _follow_tls(self, *, is_on: bool) -> None:
+        """Keeps the URIs in the files of logins current. A damaged file is reported where its password is needed."""
+        with suppress(FileDamaged, OSError):
+            self._site.passwords.follow_tls(is_on=is_on)
+        with suppress(FileDamaged, NoPassword, OSError):
+            self._site.databases.follow_tls(
+                self._site.settings.loopback, self._directory.endpoint(READ_WRITE), is_on=is_on
+            )
 
     # --- Processes and disks -------------------------------------------------------------------------------------------
 

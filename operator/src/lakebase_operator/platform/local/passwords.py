@@ -2,11 +2,13 @@
 
 import json
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from lakebase_operator.addresses import DEMAND_TLS
 from lakebase_operator.file_presence import is_present
-from lakebase_operator.platform.local.files import FileDamaged, read_json, write_durably
+from lakebase_operator.platform.local.files import FileDamaged, read_json, remove_durably, write_durably
 from lakebase_operator.platform.password_check import refusal
 from lakebase_operator.postgres.login import Login, draw_password
 
@@ -20,6 +22,7 @@ class Passwords:
     """The password files. A password is written only after PostgreSQL has it, so a stored password is never set again."""
 
     def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self.application_file = directory / "app.json"
         self._superuser_file = directory / "superuser.json"
 
@@ -64,7 +67,7 @@ class Passwords:
         )
         if not port.isdecimal():
             raise FileDamaged(f"{self.application_file}: port: {port!r} is no number")
-        return Login(host, int(port), user, password, dbname)
+        return Login(host, int(port), user, password, dbname, str(content.get("uri")).endswith(DEMAND_TLS))
 
     def refused(self, port: int, psql: str | None) -> str:
         """Returns why PostgreSQL rejects the declared user, and what to do; empty if it accepts the user or is unreachable.
@@ -92,6 +95,23 @@ class Passwords:
     def keep(self, login: Login) -> None:
         """Writes the login of the declared user; durable on return."""
         self._write(self.application_file, {**login.parts, "uri": login.uri})
+
+    def follow_tls(self, *, is_on: bool) -> None:
+        """Makes the stored URI demand TLS, or not. Raises: FileDamaged, OSError."""
+        if (login := self.application()) is not None and login.requires_tls != is_on:
+            self.keep(replace(login, requires_tls=is_on))
+
+    def of_source(self, migration: str) -> str:
+        """Returns the password of a migration's source; empty if there is none. Raises: FileDamaged."""
+        return str((read_json(self._directory / f"{migration}.json") or {}).get("password", ""))
+
+    def keep_of_source(self, migration: str, password: str | None) -> None:
+        """Stores that password, or removes it; durable on return."""
+        file = self._directory / f"{migration}.json"
+        if password is not None:
+            self._write(file, {"password": password})
+        elif is_present(file):
+            remove_durably(file)
 
     @staticmethod
     def _write(file: Path, content: Mapping[str, object]) -> None:

@@ -10,6 +10,7 @@ from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Observed
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
+from lakebase_operator.platform.local.tls import offers_tls
 from lakebase_operator.platform.measurements import measure, read_port
 from lakebase_operator.resources.site import Port
 from lakebase_operator.summary.situation import Access, Measured, Situation
@@ -31,6 +32,7 @@ def situation(directory: Directory, observed: Observed, spec: ClusterSpec | None
         pooler=address(f"{naming.pooler(observed.name, 0)} {Port.POSTGRES}"),
         read_pooler=address(f"{naming.pooler(observed.name, 0)} {Port.READ_ONLY.value}"),
         up=directory.up.strip("`"),
+        requires_tls=spec is not None and not directory.branch and offers_tls(spec, observed.status),
     )
     host, members = observed.host.status if observed.host else None, from_observed(observed).members
     return Situation(observed.name, observed.status, observed.now_ms, access, spec, host, members, measured)

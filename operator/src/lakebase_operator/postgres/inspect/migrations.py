@@ -1,10 +1,11 @@
-"""Reads the records of `lakebase migrate` (`cli/verbs/migrate/record.py`) from the primary. Never reads their passwords."""
+"""Reads the records of `lakebase migrate` (`cli/verbs/migrate/record.py`) from the primary."""
 
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.reports import MigrationReport
 from lakebase_operator.postgres.connection import Connection, session
+from lakebase_operator.postgres.source_password import password_file
 
 # Only a superuser's plain table is read: a user's view of this name would run its functions with the operator's rights.
 _HAS_RECORDS = """
@@ -29,6 +30,12 @@ SELECT left(database, 63), left(record->>'step', 63), left(record->>'lakebase', 
             AND last_msg_receipt_time > now() - interval '90 s')
 FROM lakebase_migration.migrations WHERE record ?& '{step, lakebase, branch, started_seconds}' ORDER BY 1 LIMIT 50
 """
+# The name goes into a command of the shell, and into the name of a Secret.
+_LACKING_PASSWORDS = """
+SELECT name FROM lakebase_migration.migrations, substring(record->>'name', '^lakebase_migration_[0-9a-f]{12}$') AS name
+WHERE record @> jsonb_build_object('lakebase', %s::text, 'branch', %s::text, 'needs_password', true)
+  AND name IS NOT NULL AND (pg_stat_file(%s || name, true)).size IS NULL LIMIT 50
+"""
 
 
 def read_migrations(where: str) -> tuple[MigrationReport, ...]:
@@ -41,6 +48,14 @@ def read_migrations(where: str) -> tuple[MigrationReport, ...]:
         )
         for database, step, cluster, branch, ms, streams in rows
     )
+
+
+def lacking_passwords(where: str, identity: Identity) -> list[str]:
+    """Returns the names of this state's migrations whose password the primary lacks. Otherwise like `read_migrations`."""
+    with session(where, "postgres") as connection:
+        values = [identity.cluster, identity.branch, password_file("")]
+        rows = connection.execute(_LACKING_PASSWORDS, values).fetchall() if _has_records(connection) else []
+    return [str(name) for (name,) in rows]
 
 
 def is_migrated(connection: Connection, database: str) -> bool:

@@ -8,7 +8,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.verbs.migrate import access, cutover, first_copy, leftovers, postponed, record, roles, stream
 from lakebase_operator.cli.verbs.migrate.cutover import Options, Way
-from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy, read_health, undo_advice
+from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy, read_health
 from lakebase_operator.cli.verbs.migrate.obstacles import Findings, examine
 from lakebase_operator.cli.verbs.migrate.record import Baseline, Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides, connected, own_database
@@ -174,7 +174,7 @@ def back(
             sides.advance(Step.OPEN_BACK)
         person.tell(f"The source accepts writes again.{_standstill(person, began)}")
         cutover.remove_way_back(sides, sides.there)
-        record.forget(sides.control, migration)
+        sides.forget()
     person.tell(
         "Users can no longer connect to the database in the lakebase: "
         f"DROP DATABASE {identifier(migration.database)} removes it."
@@ -191,7 +191,7 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
                 cutover.settle(sides)
                 is_retired = sides.source_holder.is_retired()
             if is_retired and sides.migration.step in _BEFORE_THE_MOVE:
-                undo = f" {undo_advice(sides)}." if sides.is_restored else ""
+                undo = f" {sides.undo_advice}." if sides.is_restored else ""
                 raise CommandFailed(
                     "the source refuses connections from users, so `migrate finish` may already have run. "
                     "The lakebase may then have newer data than the source, which `migrate abort` would "
@@ -281,10 +281,12 @@ def _resume(sides: Sides, source: Database) -> None:
     migration = sides.migration
     if sides.is_copy or migration.source_conninfo != source.conninfo or migration.step not in _BEFORE_THE_MOVE:
         raise CommandFailed(f"{migration.database} has a migration already: see `{sides.command('migrate status')}`")
+    if source.password:
+        sides.keep_password(source.password)
     if source.password and source.password != migration.password:
         if migration.step is not Step.PREPARING:
-            stream.redirect(sides.here, migration.name, source.with_password)
-        sides.advance(migration.step, password=source.password)
+            stream.redirect(sides.here, migration.name, sides.migration.subscription_conninfo)
+        sides.advance(migration.step)
 
 
 def _move_in(

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from lakebase_operator.addresses import split_address
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.verbs.migrate import access, leftovers, record, redefined, roles, schema, stream
+from lakebase_operator.cli.verbs.migrate import access, leftovers, redefined, roles, schema, stream
 from lakebase_operator.cli.verbs.migrate.health import access_problem, schema_problem
 from lakebase_operator.cli.verbs.migrate.pause import Holder, lasting_sessions
 from lakebase_operator.cli.verbs.migrate.record import SCHEMA, AccessBaseline, Baseline, Step
@@ -245,7 +245,7 @@ def tidy_source(sides: Sides, source: Session | None) -> None:
         sides.advance(Step.KEEPING)
     else:
         remove_way_back(sides, source)
-        record.forget(sides.control, migration)
+        sides.forget()
 
 
 def _agree(way: Way, person: Person, options: Options) -> Agreement:

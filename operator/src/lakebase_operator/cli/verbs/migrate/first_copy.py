@@ -52,7 +52,6 @@ def begin(sides: Sides, source: Database, database: str, findings: Findings, now
         lakebase=identity.cluster,
         branch=identity.branch,
         source_conninfo=source.conninfo,
-        password=source.password,
         source_database=name,
         maintenance_database=findings.maintenance_database,
         connection_limit=theirs.connection_limit,
@@ -61,6 +60,8 @@ def begin(sides: Sides, source: Database, database: str, findings: Findings, now
         earlier_database=earlier.creation(database) if earlier else "",
         earlier_contents=contents,
     )
+    if source.password:
+        sides.keep_password(source.password)
     sides.advance(Step.PREPARING, baseline=Baseline(access=access.first_baseline(sides)))
 
 
@@ -81,7 +82,7 @@ def prepare(sides: Sides, person: Person) -> None:
         sides.advance(Step.PREPARING, baseline=migration.baseline.model_copy(update=versions))
     person.remark("creating the replication slot, which waits for the source's running transactions")
     stream.create_slot(there, migration.name)
-    stream.subscribe(sides.here, migration.name, migration.source.with_password, copies=True)
+    stream.subscribe(sides.here, migration.name, migration.subscription_conninfo, copies=True)
     sides.advance(Step.COPYING, started_seconds=person.now().timestamp())
 
 
@@ -143,7 +144,7 @@ def remove_copy(sides: Sides, source: Session | None) -> bool:
         control.run(migration.earlier_database)
         with Session(sides.shell, sides.postgres.named(migration.database)) as session:
             session.run(migration.earlier_contents)
-    record.forget(control, migration)
+    sides.forget()
     return is_ours
 
 

@@ -122,7 +122,7 @@ def check_stream(sides: Sides, health: Health, subscription: stream.Subscription
     # After a restore the slot is ahead of the lakebase: enabling the subscription would skip changes.
     if sides.is_restored:
         health.problems.append(
-            f"replication from the source was interrupted by a restore. {undo_advice(sides)}. Otherwise {again}"
+            f"replication from the source was interrupted by a restore. {sides.undo_advice}. Otherwise {again}"
         )
         return None
     if subscription is None or not subscription.is_enabled:
@@ -134,15 +134,6 @@ def check_stream(sides: Sides, health: Health, subscription: stream.Subscription
     slot = stream.read_slot(sides.beside_source, sides.migration.name)
     _note_slot(health, slot, "the source", again)
     return slot
-
-
-def undo_advice(sides: Sides) -> str:
-    """The sentence for a restore to a moment during a migration, which may have ended since."""
-    undo = sides.target.command("restore --undo")
-    return (
-        "If `migrate finish` had completed before the restore, "
-        f"run `{undo}` to recover what was written to the lakebase afterwards: the source does not have those writes"
-    )
 
 
 def schema_problem(changed: list[str], origin: str, destination: str) -> str:

@@ -92,10 +92,10 @@ _OBSTACLES = {
 # A migration's record is a row in the lakebase's database `postgres`. Plugins other than pgoutput decode all tables.
 _RECORD_OBSTACLES = {
     "the publications {} in the lakebase's database postgres are FOR ALL TABLES, so they would publish the migration's record "
-    "with the source's password: replace them with publications that list their tables or schemas": """
+    "with digests of passwords: replace them with publications that list their tables or schemas": """
         SELECT pubname FROM pg_publication WHERE puballtables ORDER BY 1""",
     "the replication slots {} decode all tables of the lakebase's database postgres, so their consumers would get the "
-    "migration's record with the source's password: drop these slots first": """
+    "migration's record with digests of passwords: drop these slots first": """
         SELECT slot_name FROM pg_replication_slots WHERE database = current_database() AND plugin <> 'pgoutput' ORDER BY 1""",
 }
 _NOTES = {

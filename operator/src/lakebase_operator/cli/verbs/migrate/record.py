@@ -6,7 +6,9 @@ from enum import StrEnum
 
 from pydantic import BaseModel, Field
 
+from lakebase_operator.postgres.conninfo import make_conninfo
 from lakebase_operator.postgres.psql import Database, Session, literal
+from lakebase_operator.postgres.source_password import password_file
 from lakebase_operator.user_messages import CommandFailed
 
 SCHEMA = "lakebase_migration"
@@ -59,14 +61,16 @@ class Migration(BaseModel):
 
     database: str
     """Its name in the lakebase."""
-    name: str
+    name: str = Field(pattern=r"^\w+$")
     """Of the publication, the slot and the subscription."""
     lakebase: str
     """The UUID of the lakebase that began it. A copy of that lakebase must not touch the source."""
     branch: str
     """The UUID of its state then, which a restore changes."""
     source_conninfo: str
-    password: str = Field(repr=False)
+    password: str = Field(default="", repr=False, exclude=True)
+    """Not stored here, where it would stay in the history, but by the target. Only a record of an earlier release has it."""
+    needs_password: bool = False
     source_database: str
     maintenance_database: str
     """Another database of the source: no session may close its own."""
@@ -88,6 +92,11 @@ class Migration(BaseModel):
     def source(self) -> Database:
         """The database that moves."""
         return Database("the source", self.source_conninfo, self.password)
+
+    @property
+    def subscription_conninfo(self) -> str:
+        """The connection string for the lakebase's subscription."""
+        return make_conninfo(self.source_conninfo, passfile=password_file(self.name) if self.password else None)
 
     @property
     def name_back(self) -> str:

@@ -1,5 +1,6 @@
 """The sessions that one `migrate` command has with the lakebase and with the source."""
 
+import os
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from functools import cached_property
@@ -11,6 +12,7 @@ from lakebase_operator.cli.verbs.migrate.record import Migration, Step
 from lakebase_operator.postgres.psql import Database, Session, superuser_at
 from lakebase_operator.postgres.settings import OPERATOR_SETTINGS
 from lakebase_operator.postgres.shell import PrimaryShell
+from lakebase_operator.postgres.source_password import writing
 from lakebase_operator.user_messages import CommandFailed, names_text
 
 _SOURCE_IS_OPEN = (Step.PREPARING, Step.COPYING, Step.FOLLOWING, Step.OPEN_BACK)
@@ -43,6 +45,50 @@ class Sides:
         if found[1:]:
             raise CommandFailed(f"choose a migration with --database: {names_text([it.database for it in found])}")
         self.migration = found[0]
+        if self.is_copy:
+            return
+        kept = self.target.source_password(self.migration.name)
+        given = os.environ.get("PGPASSWORD", "") if self.migration.needs_password else ""
+        if not kept and self.migration.password:
+            self.keep_password(self.migration.password)
+        elif password := kept or given:
+            self.migration = self.migration.model_copy(update={"password": password, "needs_password": True})
+            if self._locks and not self.is_restored:
+                self.control.run(writing(self.migration.name, password))
+
+    def keep_password(self, password: str) -> None:
+        """Stores the source's password outside of the database, and gives it to the primary."""
+        self.target.keep_source_password(self.migration.name, password)
+        self.control.run(writing(self.migration.name, password))
+        self.migration = self.migration.model_copy(update={"password": password, "needs_password": True})
+
+    def forget(self) -> None:
+        """Removes the migration's record, and then the source's password."""
+        record.forget(self.control, self.migration)
+        if self.migration.needs_password and not self.is_copy:
+            self.control.run(writing(self.migration.name, ""))
+            self.target.keep_source_password(self.migration.name, None)
+
+    @property
+    def undo_advice(self) -> str:
+        """The sentence for a restore to a moment during a migration, which may have ended since."""
+        undo = self.target.command("restore --undo")
+        return (
+            "If `migrate finish` had completed before the restore, "
+            f"run `{undo}` to recover what was written to the lakebase afterwards: the source does not have those writes"
+        )
+
+    @property
+    def source(self) -> Database:
+        """The database that moves. Raises: CommandFailed if its password is gone."""
+        if self.migration.needs_password and not self.migration.password:
+            why = (
+                f"the migration was interrupted by a restore. {self.undo_advice}. Otherwise: "
+                if self.is_restored
+                else ""
+            )
+            raise CommandFailed(f"{why}the source's password is no longer stored, so give it in PGPASSWORD")
+        return self.migration.source
 
     def command(self, verb: str) -> str:
         """Returns the command line of a verb such as `migrate finish` for the chosen migration."""
@@ -56,7 +102,7 @@ class Sides:
     def dump_source(self) -> str:
         """Returns the source's schema, also if it admits no users any more. Raises: CommandFailed."""
         admission = None if self.migration.step in _SOURCE_IS_OPEN else self.source_holder.admitting_dump
-        return dumps.dump_schema(self.shell, self.migration.source, admission)
+        return dumps.dump_schema(self.shell, self.source, admission)
 
     def close(self) -> None:
         """Ends all sessions."""
@@ -87,8 +133,8 @@ class Sides:
     def there(self) -> Session:
         """In the source's database, also if it admits no users any more."""
         if self.migration.step in _SOURCE_IS_OPEN:
-            return self._open(self.migration.source)
-        return self._stack.enter_context(self.source_holder.enter(self.migration.source))
+            return self._open(self.source)
+        return self._stack.enter_context(self.source_holder.enter(self.source))
 
     @cached_property
     def beside_source(self) -> Session:
@@ -108,7 +154,7 @@ class Sides:
     @property
     def maintenance(self) -> Database:
         """Another database of the source."""
-        return self.migration.source.named(self.migration.maintenance_database)
+        return self.source.named(self.migration.maintenance_database)
 
     def _open(self, database: Database) -> Session:
         return self._stack.enter_context(Session(self.shell, database))
