@@ -14,7 +14,7 @@ from lakebase_testing.block_comparison import assert_replica_has_the_blocks
 from lakebase_testing.cluster import Writer
 from lakebase_testing.environment import is_root
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import Connection, number, value
+from lakebase_testing.postgres import Connection, number, vacuum_deleted, value
 from lakebase_testing.replicas import followed
 from lakebase_testing.shared_cluster import SharedCluster, amcheck_public
 from lakebase_testing.waiting import wait_for
@@ -144,7 +144,7 @@ def test_older_versions_are_erased(shared: SharedCluster, monkeypatch: pytest.Mo
             assert path.read_bytes().count(b"gone" * 250) > _ROWS // 4
             dropped = primary.figure("block_writes_dropped_total")
             connection.execute("delete from t")
-            connection.execute("vacuum (truncate off) t")
+            vacuum_deleted(connection, "t")
             assert primary.figure("block_writes_dropped_total") > dropped
             wait_for("the erasure", lambda: b"gonegone" not in path.read_bytes())
         primary.process.kill()

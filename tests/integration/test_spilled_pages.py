@@ -12,7 +12,7 @@ import pytest
 
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import Connection, amcheck, number
+from lakebase_testing.postgres import Connection, amcheck, number, vacuum_deleted
 from lakebase_testing.replicas import followed
 from lakebase_testing.storage_faults import storage_outage
 from lakebase_testing.unlogged import assert_indexes_find_the_row, create_unlogged, fill_unlogged
@@ -259,14 +259,14 @@ def test_deleted_rows_leave_caches_and_scratch_objects(cluster: LocalCluster, mo
 
         connection.execute(f"delete from erased where {gone}; delete from unlogged where {gone}".encode())
         connection.execute("delete from emptied; delete from own where note like 'g' || '%'; drop table dropped")
-        connection.execute("vacuum (index_cleanup on, truncate off) erased, emptied, unlogged, own")
+        vacuum_deleted(connection, "erased, emptied, unlogged, own")
 
         wait_for("the erasure", lambda: all(it.startswith("gone_late") for it in _marks(*places)))
         with replica.connect() as reader:
             assert number(reader, "select count(*) from erased where heap || toast like 'kept%'") == 1714
         amcheck(writer.port, ["postgres"])
         connection.execute("delete from unlogged where i % 7 = 1")
-        connection.execute("vacuum unlogged")
+        vacuum_deleted(connection, "unlogged")
     writer.stop_cleanly()
     assert not _marks(scratch), "no compute runs that could erase them later"
 

@@ -266,3 +266,10 @@ def compile_extension(source: Path, target: Path) -> None:
     headers = subprocess.run(config, check=True, capture_output=True, text=True).stdout.strip()
     options = ["-std=gnu23", "-O2", "-fPIC", "-shared", "-Wall", "-Werror", f"-I{headers}"]
     subprocess.run(["cc", *options, "-o", target, source], check=True, capture_output=True)
+
+
+def vacuum_deleted(connection: Connection, tables: str) -> None:
+    """Removes all deleted rows and index entries, but no pages. A snapshot of the agent or a pinned page would keep some."""
+    older = "select count(coalesce(backend_xmin, backend_xid)) from pg_stat_activity where pid <> pg_backend_pid()"
+    wait_for("the end of older snapshots", lambda: number(connection, older) == 0)
+    connection.execute(f"vacuum (freeze, index_cleanup on, truncate off) {tables}".encode())
