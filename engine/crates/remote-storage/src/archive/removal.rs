@@ -17,9 +17,10 @@
 //!   later: WAL that may be removed once may be removed for ever.
 //! - *A list of manifests counts only if the next list is the same*. A list that is made while manifests are written and removed
 //!   may miss both an old manifest and the new one that replaced it.
-//! - *The history stays*: WAL is kept from the horizon of the manifests on, not only from their end. Replicas that lag read
-//!   that part. It also helps to rebuild lost layers, and in case one of the rules above is wrong. At most `HISTORY_BYTES_MAX`
-//!   stay for that: a history of days is in the layers already.
+//! - *The history stays*: WAL is kept from the shard's latest horizon on, not only from the end of its manifests. Replicas that
+//!   lag read that part. It also helps to rebuild lost layers, and in case one of the rules above is wrong. At most
+//!   `HISTORY_BYTES_MAX` stay for that: a history of days is in the layers already. Earlier horizons do not count, since an idle
+//!   shard keeps its last but one manifest for ever.
 //!
 //! Any number of safekeepers may do this at the same time: removing a missing segment does nothing. If a safekeeper uploads an
 //! old segment late, the next run removes it.
@@ -116,18 +117,19 @@ impl WalArchive {
         }
     }
 
-    /// The lowest position from which a manifest of the shard keeps WAL.
+    /// The position from which the shard keeps WAL: its history's beginning, or the end of a manifest that is earlier.
     async fn oldest_kept(&self, shard: ShardId) -> Result<Lsn, RemovalError> {
         let store = ShardStore::new(self.storage.clone(), self.log, shard);
         let mut versions = store.manifest_versions().await?;
         for _ in 0..LISTINGS_MAX {
-            let mut oldest = None;
+            let (mut oldest, mut history) = (None, Lsn::INVALID);
             let mut all_read = true;
             for version in &versions {
                 match store.manifest(*version).await {
                     Ok(manifest) => {
                         let bound = Lsn(manifest.through.record_end.0.saturating_sub(HISTORY_BYTES_MAX));
-                        oldest = Some(oldest.unwrap_or(Lsn::MAX).min(manifest.horizon.max(bound)));
+                        oldest = Some(oldest.unwrap_or(Lsn::MAX).min(manifest.through.record_end));
+                        history = history.max(manifest.horizon).max(bound);
                     }
                     Err(ShardError::Storage(error)) if error.is_not_found() => all_read = false,
                     Err(error) => return Err(error.into()),
@@ -135,7 +137,7 @@ impl WalArchive {
             }
             let listed_again = store.manifest_versions().await?;
             if all_read && listed_again == versions {
-                return oldest.ok_or(RemovalError::NoManifest { shard });
+                return oldest.map(|end| end.min(history)).ok_or(RemovalError::NoManifest { shard });
             }
             versions = listed_again;
         }

@@ -511,10 +511,11 @@ fn archived_wal_is_removed_before_every_horizon() {
         assert_eq!(Some(removed(within, 1)), remove().unwrap(), "{url}");
         assert_eq!(vec![2, 3, 4], numbers());
         // An owner may write the highest manifest late, after its successor has started from the one before.
+        // So the end of the earlier one counts. Its horizon does not: an idle shard keeps that manifest for ever.
         put_manifest(&storage, &kept_from(1, 2, segment_start(4)));
-        assert_eq!(Some(removed(within, 0)), remove().unwrap(), "{url}");
+        assert_eq!(Some(removed(within.advance(ARCHIVE_SEGMENT_BYTES), 1)), remove().unwrap(), "{url}");
         block_on(storage.delete(vec![manifest_key(1, 1)])).unwrap();
-        assert_eq!(Some(removed(segment_start(4), 2)), remove().unwrap(), "{url}");
+        assert_eq!(Some(removed(segment_start(4), 1)), remove().unwrap(), "{url}");
         assert_eq!(vec![4], numbers());
     }
 }

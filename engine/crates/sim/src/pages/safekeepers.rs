@@ -64,14 +64,17 @@ pub async fn remove_archived(world: Rc<World>) {
     }
 }
 
-/// The lowest horizon of all manifests of live shards, read as `remote_storage::WalArchive::remove_unneeded` reads it.
+/// The lowest end of all manifests of live shards, or their latest horizon, read as `remote_storage::WalArchive::remove_unneeded` reads it.
 async fn needed_from(world: &World, branch: BranchId) -> Option<Lsn> {
     world.read(|store| store.list().made(branch).is_ok()).await?.then_some(())?;
     let map = world.read(|store| store.log(branch).map().clone()).await?;
     let mut needed_from = Lsn::MAX;
     for span in map.live() {
-        let oldest = world
-            .read(|store| store.log(branch).of(span.shard).manifests.values().map(|manifest| manifest.horizon).min());
+        let oldest = world.read(|store| {
+            let manifests = &store.log(branch).of(span.shard).manifests;
+            let history = manifests.values().map(|manifest| manifest.horizon).max();
+            manifests.values().map(|manifest| manifest.through.record_end).min().min(history)
+        });
         needed_from = needed_from.min(oldest.await??);
     }
     (world.read(|store| store.log(branch).map().version).await? == map.version).then_some(needed_from)
