@@ -68,9 +68,13 @@ def test_wal_of_a_dropped_table_is_erased(cluster: LocalCluster, primary: Writer
         connection.execute("drop table secrets")
         assert holders(primary.pgdata / "pg_wal")
         assert primary.admin.call("GET", "/v1/activity?before_sleep").status == 200
+        closed = open_segment(primary)
+        connection.execute("create table later ()")
+        assert primary.admin.call("GET", "/v1/activity?before_sleep").status == 200
+        assert open_segment(primary) == closed, "the padding of switches would bring a lagging slot to its limit"
         connection.execute("select pg_drop_replication_slot('held')")
 
-    for place in places:
+    for place in [*places, cluster.objects / "wal"]:
         wait_for(f"the erasure in {place}", lambda place=place: not holders(place))
     replica.stop_cleanly()
 

@@ -39,9 +39,8 @@ const BARE_RECORD_BYTES_MAX: u32 = 46;
 const STATEMENT_LIMIT: Duration = Duration::from_secs(60);
 
 /// An abort has a time like a commit, but is no change that a logical slot would have to confirm before an upgrade.
-const SWITCH: &str = "
-    select pg_switch_wal()::text; begin; select pg_current_xact_id()::text; rollback;
-    select (pg_current_wal_insert_lsn() - '0/0')::text";
+const ABORT: &str = "begin; select pg_current_xact_id()::text; rollback";
+const SWITCH: &str = "select pg_switch_wal()::text; select (pg_current_wal_insert_lsn() - '0/0')::text";
 
 /// Finds a segment that neither a slot nor `wal_keep_size` keeps. An idle PostgreSQL makes no checkpoint that would remove it.
 const UNNEEDED_SEGMENT: &str = "
@@ -137,10 +136,17 @@ impl Look {
     fn run(&self) -> Result<(), SessionError> {
         let end = self.proposer.commit_lsn();
         let begin = end.floor(self.segment_bytes.max(STORED_SEGMENT_BYTES));
-        if !self.read(begin, end).is_some_and(|wal| is_closed(begin, &wal, self.segment_bytes)) {
+        let wal = self.read(begin, end);
+        let open = wal.map_or(OpenSegment::UNKNOWN, |wal| OpenSegment::of(begin, &wal, self.segment_bytes));
+        // Such a slot keeps the segment anyway, and the padding of many switches would bring it to its limit.
+        let lagging_slot = format!("select slot_name from pg_replication_slots where restart_lsn < '{begin}' limit 1");
+        let finds = |sql: &str| self.superuser.ask_server(sql, STATEMENT_LIMIT).map(|rows| !rows.is_empty());
+        if open.has_data && !finds(&lagging_slot)? {
             self.switch()?;
             tracing::info!(%end, "the WAL is closed, so that the history can pass it");
-        } else if self.superuser.ask_server(UNNEEDED_SEGMENT, STATEMENT_LIMIT)?.is_empty() {
+        } else if !open.is_ended {
+            self.superuser.ask_server(ABORT, STATEMENT_LIMIT)?;
+        } else if !finds(UNNEEDED_SEGMENT)? {
             return Ok(());
         }
         // It also waits until the abort is committed.
@@ -159,6 +165,8 @@ impl Look {
     fn switch(&self) -> Result<(), SessionError> {
         for _ in 0..SWITCHES_MAX {
             let rows = self.superuser.ask_server(SWITCH, STATEMENT_LIMIT)?;
+            // Without a record in its segment, PostgreSQL would not switch again.
+            self.superuser.ask_server(ABORT, STATEMENT_LIMIT)?;
             let end = Lsn(number(rows.last().ok_or(SessionError::Unexpected)?)?);
             if end.floor(self.segment_bytes).offset_in(STORED_SEGMENT_BYTES) == 0 {
                 break;
@@ -172,17 +180,29 @@ fn checkpoint(superuser: &Superuser) -> Result<(), SessionError> {
     superuser.ask_server("checkpoint", STATEMENT_LIMIT).map(drop)
 }
 
-/// Whether the `wal` of the open segment, which starts at `begin`, has the end of a transaction, and neither has nor deletes data.
-fn is_closed(begin: Lsn, wal: &[u8], segment_bytes: u64) -> bool {
-    let header = wal.get(..page_header_bytes(begin, segment_bytes)).and_then(PageHeader::parse);
-    let mut has_data = header.is_none_or(|header| header.flags & page_flags::FIRST_IS_CONTRECORD != 0);
-    let mut has_ending = false;
-    let mut scanner = Scanner::resume(FrameSummary { record_end: begin, ..FrameSummary::default() }, segment_bytes);
-    let scanned = scanner.feed(wal, |record| {
-        has_data |= concerns_data(record);
-        has_ending |= record.rmgr == rmgr::XACT;
-    });
-    scanned.is_ok() && has_ending && !has_data
+/// What the WAL in the open segment says.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct OpenSegment {
+    /// A record has or deletes data.
+    has_data: bool,
+    /// A transaction has ended after the last such record.
+    is_ended: bool,
+}
+
+impl OpenSegment {
+    const UNKNOWN: Self = Self { has_data: true, is_ended: false };
+
+    fn of(begin: Lsn, wal: &[u8], segment_bytes: u64) -> Self {
+        let header = wal.get(..page_header_bytes(begin, segment_bytes)).and_then(PageHeader::parse);
+        let has_data = header.is_none_or(|header| header.flags & page_flags::FIRST_IS_CONTRECORD != 0);
+        let mut open = Self { has_data, is_ended: false };
+        let mut scanner = Scanner::resume(FrameSummary { record_end: begin, ..FrameSummary::default() }, segment_bytes);
+        let scanned = scanner.feed(wal, |record| match concerns_data(record) {
+            true => open = Self::UNKNOWN,
+            false => open.is_ended |= record.rmgr == rmgr::XACT,
+        });
+        scanned.map_or(Self::UNKNOWN, |()| open)
+    }
 }
 
 /// False for all that an idle PostgreSQL writes: checkpoints, running transactions, saved slots, and the closing itself.
@@ -204,25 +224,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn segment_is_closed_if_it_has_an_ending_and_no_data() {
+    fn open_segment_shows_data_and_the_ending_behind_it() {
         let (abort, slot) = ((rmgr::XACT, xact_info::ABORT, 8), (rmgr::XLOG, xlog_info::NOOP, 300));
-        for (records, expected) in [
-            (vec![abort], true),
-            (vec![slot, abort, (rmgr::STANDBY, 0x10, 24), (rmgr::XLOG, xlog_info::FPI_FOR_HINT, 8)], true),
+        for (records, has_data, is_ended) in [
+            (vec![abort], false, true),
+            (vec![slot, abort, (rmgr::STANDBY, 0x10, 24), (rmgr::XLOG, xlog_info::FPI_FOR_HINT, 8)], false, true),
             // After a user's own switch.
-            (vec![slot], false),
+            (vec![slot], false, false),
             // VACUUM has no transaction id.
-            (vec![abort, (rmgr::HEAP2, 0x20, 8)], false),
-            (vec![abort, (rmgr::XLOG, xlog_info::FPI, 100)], false),
+            (vec![abort, (rmgr::HEAP2, 0x20, 8)], true, false),
+            (vec![(rmgr::HEAP2, 0x20, 8), abort], true, true),
+            (vec![abort, (rmgr::XLOG, xlog_info::FPI, 100)], true, false),
             // The commit of a DROP that began before the last closing.
-            (vec![abort, (rmgr::XACT, xact_info::COMMIT, 28)], false),
+            (vec![abort, (rmgr::XACT, xact_info::COMMIT, 28)], true, false),
         ] {
             let (begin, bytes) = (Lsn(STORED_SEGMENT_BYTES), STORED_SEGMENT_BYTES);
             let mut writer = WalWriter::new(begin, Lsn(bytes - 96), bytes, SystemId(7), PgTimeline(1));
             for &(rmgr, info, length) in &records {
                 writer.append(RecordSpec { rmgr, info, xid: 0, payload: &main_data(&vec![0; length]) });
             }
-            assert_eq!(expected, is_closed(begin, writer.bytes(), bytes), "{records:?}");
+            assert_eq!(
+                OpenSegment { has_data, is_ended },
+                OpenSegment::of(begin, writer.bytes(), bytes),
+                "{records:?}"
+            );
         }
     }
 }
