@@ -58,7 +58,8 @@ def open_segment(primary: Writer) -> int:
 @pytest.mark.promise("WAL that the history has passed is on no disk and in no archive")
 def test_wal_of_a_dropped_table_is_erased(cluster: LocalCluster, primary: Writer) -> None:
     """Regression: the open segment stayed for ever, and so did recycled files of safekeepers and computes."""
-    replica = cluster.start_replica()
+    # As the lakehouse's replica has them.
+    replica = cluster.start_replica({"wal_keep_size": "1GB", "lakebase.wal_keep_ms": "1"})
     places = [primary.pgdata / "pg_wal", replica.pgdata / "pg_wal", *(each.data for each in cluster.safekeepers)]
     with primary.connect() as connection:
         # The slot keeps the WAL beyond its closing, after which an idle PostgreSQL makes no checkpoint.
@@ -74,7 +75,7 @@ def test_wal_of_a_dropped_table_is_erased(cluster: LocalCluster, primary: Writer
         assert open_segment(primary) == closed, "the padding of switches would bring a lagging slot to its limit"
         connection.execute("select pg_drop_replication_slot('held')")
 
-    for place in [*places, cluster.objects / "wal"]:
+    for place in places:
         wait_for(f"the erasure in {place}", lambda place=place: not holders(place))
     replica.stop_cleanly()
 

@@ -5,14 +5,16 @@
 //! needs nothing from the one before.
 
 use std::{
+    fs,
+    path::Path,
     sync::{Arc, Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
 use compute_postgres::{
-    Superuser,
-    session::{SessionError, number},
+    FileRights, Superuser, User,
+    session::{SessionError, number, text},
 };
 use compute_proposer::{Greeting, ProposerView, fetch_tail};
 use member_files::erasure_deadline;
@@ -37,6 +39,9 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 const BARE_RECORD_BYTES_MAX: u32 = 46;
 /// How long each statement may take. A longer checkpoint goes on.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(60);
+
+/// A parameter of the lakehouse's replica, whose `wal_keep_size` no user has asked for: how long it needs WAL, in milliseconds.
+const KEEP_MS: &str = "lakebase.wal_keep_ms";
 
 /// An abort has a time like a commit, but is no change that a logical slot would have to confirm before an upgrade.
 const ABORT: &str = "begin; select pg_current_xact_id()::text; rollback";
@@ -77,14 +82,14 @@ impl WalClosing {
     }
 
     /// Runs `look` on a thread, after any look that is still running.
-    fn spawn(&self, look: impl FnOnce() -> Result<(), String> + Send + 'static, reply: Option<ClosingReply>) {
+    fn spawn(&self, look: impl FnOnce() -> Result<(), SessionError> + Send + 'static, reply: Option<ClosingReply>) {
         let has_failed = self.has_failed.clone();
         let run = move || {
             let mut has_failed = has_failed.lock().unwrap_or_else(PoisonError::into_inner);
             // No warning: each stop and each failover can end a look.
             let result = look().inspect_err(|error| tracing::info!(%error, "old WAL stays for now"));
             *has_failed = result.is_err();
-            let _caller_gone = reply.map(|reply| reply.send(result));
+            let _caller_gone = reply.map(|reply| reply.send(result.map_err(|error| error.to_string())));
         };
         if let Err(error) = thread::Builder::new().name("wal-closing".to_owned()).spawn(run) {
             tracing::warn!(%error, "no thread to close the WAL");
@@ -110,14 +115,20 @@ impl Agent {
             greeting: self.greeting(),
             segment_bytes,
         };
-        closing.spawn(move || look.run().map_err(|error| error.to_string()), reply);
+        closing.spawn(move || look.run(), reply);
     }
 
-    /// Asks a replica for a restartpoint if that is due, whatever its `checkpoint_timeout` is. It writes no WAL.
+    /// If that is due, asks a replica for a restartpoint, whatever its `checkpoint_timeout` is, and removes its expired WAL.
     pub(super) fn remove_replayed_wal_when_due(&self, closing: &mut WalClosing) {
         if closing.begin_look() {
-            let superuser = self.superuser();
-            closing.spawn(move || checkpoint(&superuser).map_err(|error| error.to_string()), None);
+            let (superuser, pgdata, user) = (self.superuser(), self.data_dir.pgdata(), self.settings.user.clone());
+            let keep_ms = self.settings.config.postgres.parameters.get(KEEP_MS).and_then(|ms| ms.parse().ok());
+            let keep = keep_ms.map(|ms| Duration::from_millis(ms).max(erasure_deadline() / 4));
+            let look = move || {
+                checkpoint(&superuser)?;
+                keep.map_or(Ok(()), |keep| remove_older(keep, &superuser, &pgdata, user.as_ref()))
+            };
+            closing.spawn(look, None);
         }
     }
 }
@@ -178,6 +189,19 @@ impl Look {
 
 fn checkpoint(superuser: &Superuser) -> Result<(), SessionError> {
     superuser.ask_server("checkpoint", STATEMENT_LIMIT).map(drop)
+}
+
+/// Removes the segments before a replica's restartpoint that it has received more than `keep` ago.
+fn remove_older(keep: Duration, superuser: &Superuser, pgdata: &Path, user: Option<&User>) -> Result<(), SessionError> {
+    let older = format!(
+        "select name from pg_ls_waldir(), pg_control_checkpoint()
+        where name ~ '^[0-9A-F]{{24}}$' and substr(name, 9) collate \"C\" < substr(redo_wal_file, 9)
+            and modification < now() - interval '{} ms' order by 1",
+        keep.as_millis()
+    );
+    let names = superuser.ask_server(&older, STATEMENT_LIMIT)?;
+    let _rights = FileRights::of(user)?;
+    Ok(names.iter().try_for_each(|name| fs::remove_file(pgdata.join("pg_wal").join(text(name))))?)
 }
 
 /// What the WAL in the open segment says.

@@ -45,8 +45,11 @@ def activity_age_ms_max(spec: ClusterSpec, status: ClusterStatus) -> int | None:
 
 
 def is_before_sleep(status: ClusterStatus) -> bool:
-    """Whether the next reports decide on sleep. The primary then first closes its WAL, so that the history can pass it."""
-    return status.sleep is not None and status.sleep.phase is SleepPhase.CLOSED
+    """Whether the primary closes its WAL before it reports, so that the history can pass its last write during the sleep.
+
+    That begins a phase before the deciding reports, so that the decision sees whether the lakehouse has the closing, too.
+    """
+    return status.sleep is not None and status.sleep.phase in (SleepPhase.CLOSING, SleepPhase.CLOSED)
 
 
 def uses(
