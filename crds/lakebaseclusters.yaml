@@ -1833,7 +1833,7 @@ spec:
                         + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+
                         ?[sS]').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000
                   historySize:
-                    description: The history also covers at least this much of the latest WAL, however old that is.
+                    description: The history also covers at least this much of the latest WAL, up to 28 days back.
                     pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:

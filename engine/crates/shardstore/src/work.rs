@@ -50,7 +50,7 @@ pub struct Tending {
     raise_due: Instant,
     /// The pass of erasure that is under way, and from when on the next one may begin.
     pass: Option<Pass>,
-    pass_due: Instant,
+    pass_due: Option<Instant>,
     erased: Lsn,
 }
 
@@ -78,7 +78,7 @@ impl Tending {
             erasure_deadline,
             raise_due: Instant(0),
             pass: None,
-            pass_due: Instant(0),
+            pass_due: None,
             erased: Lsn::INVALID,
         }
     }
@@ -119,7 +119,7 @@ impl Tending {
             }
         }
         let choice = choose(&map, limits, facts);
-        if wanted.is_some() && self.pass.is_none() && now >= self.pass_due && map.horizon() > self.erased {
+        if wanted.is_some() && self.pass.is_none() && self.is_pass_due(machine, now) && map.horizon() > self.erased {
             self.pass = Some(Pass { through: map.horizon(), begun: now, task_begun: None, turn: now });
         }
         let has_turn = self.pass.is_some_and(|pass| now >= pass.turn || choice == Choice::Nothing);
@@ -133,6 +133,17 @@ impl Tending {
             Choice::Nothing => Work::Nothing,
             choice => Work::Compact { choice, map: Box::new(map) },
         }
+    }
+
+    /// Whether a pass may begin. The first one does at the first call, if the shard has hash 0. Other shards follow that one's
+    /// horizon some minutes later, and wait for it: a lakebase that is only woken for this would lack the time for a second pass.
+    fn is_pass_due(&mut self, machine: &ShardMachine, now: Instant) -> bool {
+        let delay = if machine.manifest().range.begin == 0 {
+            Duration::ZERO
+        } else {
+            self.erasure_deadline / ERASURE_STEPS / 4
+        };
+        now >= *self.pass_due.get_or_insert(now.after(delay))
     }
 
     /// Raises the horizon of `map` towards `wanted` if that is due; returns whether it did.
@@ -169,7 +180,7 @@ impl Tending {
             ErasureStep::Blocked => return None,
         };
         // Only here: a pass without work does not put off the next one.
-        self.pass_due = pass.begun.after(self.erasure_deadline / ERASURE_PASSES);
+        self.pass_due = Some(pass.begun.after(self.erasure_deadline / ERASURE_PASSES));
         self.pass = Some(Pass { task_begun: Some(now), ..pass });
         Some(work)
     }

@@ -231,7 +231,7 @@ class Retention(Model):
     only `historySize` counts.
     """
     history_size: SizeBytes = 1 << 30
-    """The history also covers at least this much of the latest WAL, however old that is."""
+    """The history also covers at least this much of the latest WAL, up to 28 days back."""
     undo_for: _Period = Field(default=86_400_000, json_schema_extra=_RETENTION_RULE)
     """How long the state before a restore is kept. A change applies to later restores."""
 
