@@ -19,7 +19,9 @@ MARK = "erase-me-7f3a91"
 
 @pytest.fixture(name="cluster", scope="module")
 def _cluster() -> Iterator[LocalCluster]:
-    settings = PageServiceSettings(shards=1, archive=True, freeze_interval="1s", history="1s", history_bytes="0B")
+    settings = PageServiceSettings(
+        shards=1, archive=True, freeze_interval="1s", history="1s", history_bytes="0B", lease_period="3s"
+    )
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("LAKEBASE_TEST_ERASURE_SECONDS", str(DEADLINE_SECONDS))
         with LocalCluster(segment_mib=4, page_service=settings) as cluster:
@@ -75,7 +77,7 @@ def test_wal_of_a_dropped_table_is_erased(cluster: LocalCluster, primary: Writer
         assert open_segment(primary) == closed, "the padding of switches would bring a lagging slot to its limit"
         connection.execute("select pg_drop_replication_slot('held')")
 
-    for place in places:
+    for place in [*places, cluster.objects / "wal"]:
         wait_for(f"the erasure in {place}", lambda place=place: not holders(place))
     replica.stop_cleanly()
 
