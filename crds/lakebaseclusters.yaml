@@ -2228,8 +2228,8 @@ spec:
                 description: The primary's name. During a failover it is the old primary.
                 type: string
               unproven:
-                description: Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once the
-                  current writer has a lease, which it gets only after theirs have expired.
+                description: Earlier writers whose read leases may still be valid, until the current one has a lease. `?` is an unknown
+                  writer.
                 items:
                   type: string
                 type: array
@@ -2269,17 +2269,14 @@ spec:
                       description: Identity of the disk, as reported by the safekeeper; empty until the first report.
                       type: string
                     restarts:
-                      description: How often the safekeeper was restarted because its disk had failed, or `apart` had changed before
-                        it had a node.
+                      description: Restarts because its disk had failed, or `apart` had changed before it had a node.
                       type: integer
                       format: int64
                     isOnTrial:
-                      description: The safekeeper was recently restarted after a disk failure. If the disk fails again, it counts as
-                        lost.
+                      description: Recently restarted after a disk failure. If the disk fails again, it counts as lost.
                       type: boolean
                     isStandIn:
-                      description: The safekeeper replaces an absent one that may come back, so it waits for a node without another
-                        safekeeper.
+                      description: It replaces an absent one that may come back, so it waits for a node of its own.
                       type: boolean
                     isMoving:
                       description: The safekeeper takes the place of a healthy one that shares its node or zone with too many others.
@@ -2521,8 +2518,7 @@ spec:
                     description: Identifier of the request that caused the change, if any.
                     type: string
                   startedMs:
-                    description: 'When the change was recorded, as Unix time in milliseconds. For information only: no decision depends
-                      on it.'
+                    description: Unix time in milliseconds; for information only.
                     type: integer
                     format: int64
                   phaseStartedMs:
@@ -2697,8 +2693,8 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               previousSpec:
                 type: object
-                description: 'On Kubernetes, while a change of the pods waits for its first pod: the spec before that change. If the
-                  API server refuses the new pod of a lost member, the member starts as this spec says.'
+                description: 'On Kubernetes: the spec before a change that waits for its first pod. Lost members whose new pod is refused
+                  use it.'
                 x-kubernetes-preserve-unknown-fields: true
               refusedGeneration:
                 description: The generation of a spec that the operator has refused (`ManifestRefused`), or 0.
@@ -3171,6 +3167,11 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              deletedDataIn:
+                description: What keeps deleted data, in words.
+                items:
+                  type: string
+                type: array
               slots:
                 items:
                   description: A logical replication slot, as the primary has last saved it. A size is updated when it has changed by
@@ -3947,8 +3948,8 @@ spec:
                         description: The primary's name. During a failover it is the old primary.
                         type: string
                       unproven:
-                        description: Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once
-                          the current writer has a lease, which it gets only after theirs have expired.
+                        description: Earlier writers whose read leases may still be valid, until the current one has a lease. `?` is
+                          an unknown writer.
                         items:
                           type: string
                         type: array
@@ -3988,17 +3989,14 @@ spec:
                               description: Identity of the disk, as reported by the safekeeper; empty until the first report.
                               type: string
                             restarts:
-                              description: How often the safekeeper was restarted because its disk had failed, or `apart` had changed
-                                before it had a node.
+                              description: Restarts because its disk had failed, or `apart` had changed before it had a node.
                               type: integer
                               format: int64
                             isOnTrial:
-                              description: The safekeeper was recently restarted after a disk failure. If the disk fails again, it counts
-                                as lost.
+                              description: Recently restarted after a disk failure. If the disk fails again, it counts as lost.
                               type: boolean
                             isStandIn:
-                              description: The safekeeper replaces an absent one that may come back, so it waits for a node without
-                                another safekeeper.
+                              description: It replaces an absent one that may come back, so it waits for a node of its own.
                               type: boolean
                             isMoving:
                               description: The safekeeper takes the place of a healthy one that shares its node or zone with too many
@@ -4242,8 +4240,7 @@ spec:
                             description: Identifier of the request that caused the change, if any.
                             type: string
                           startedMs:
-                            description: 'When the change was recorded, as Unix time in milliseconds. For information only: no decision
-                              depends on it.'
+                            description: Unix time in milliseconds; for information only.
                             type: integer
                             format: int64
                           phaseStartedMs:
@@ -4627,9 +4624,23 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               upkeepMs:
                 type: integer
-                description: 'With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and
-                  garbage.'
+                description: 'With `compute.storageSleepAfter`: the page servers'' last long run.'
                 format: int64
+              erasure:
+                description: The last pass in which the page servers erased deleted data.
+                properties:
+                  triedMs:
+                    type: integer
+                    format: int64
+                  lsn:
+                    type: string
+                  sinceMs:
+                    type: integer
+                    format: int64
+                  isBehind:
+                    type: boolean
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               doorForBranches:
                 type: string
                 description: 'On Kubernetes: the lakebase''s proxy, if it holds the clients of its branches, too.'

@@ -263,6 +263,7 @@ class Members:
             is_ready=not server.is_cold,
             branch_list_version=server.list_version,
             main_branch=server.main if server.list_version else "",
+            erased_lsn=Lsn(0),
         )
 
     def _seen(self, name: str, process: Safekeeper | Agent | PageServer | Proxy | Shipper, now: int) -> ObservedMember:

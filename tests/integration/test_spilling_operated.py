@@ -5,7 +5,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from lakebase_operator.plan.operations.sleep.storage import UPKEEP_MS
+from lakebase_operator.plan.operations.sleep.erasure import UPKEEP_MS
 from lakebase_testing.jumping_clock import DAY, HOUR, JumpingClock
 from lakebase_testing.local import LocalBranch, LocalLakebase
 from lakebase_testing.postgres import number, value

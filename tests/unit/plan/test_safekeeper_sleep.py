@@ -11,6 +11,7 @@ from control_plane.scenes import acts, look, made_once, serving
 from control_plane.world import HOUR_MS, World
 from lakebase_operator.plan.core.quorum import STORAGE_WAKING_MS_MAX
 from lakebase_operator.plan.model import Plan, RequestKind, StopMember
+from lakebase_operator.plan.operations.sleep.erasure import ERASE_AFTER_MS
 from lakebase_operator.plan.operations.sleep.storage import UPKEEP_EVERY_MS
 from lakebase_operator.plan.pace import DORMANT_BRANCH_SECONDS, round_seconds
 from lakebase_operator.plan.planner import plan
@@ -45,7 +46,7 @@ def test_only_the_proxy_runs_and_no_condition_reports_a_fault() -> None:
     world, branch = dormant()
     before = [loop.stored for loop in world.loops]
 
-    world.now += 24 * HOUR_MS
+    world.now += ERASE_AFTER_MS - HOUR_MS
 
     assert world.rounds(10, ticks=10) == []
     assert [loop.stored for loop in world.loops] == before

@@ -7,10 +7,12 @@ import pytest
 from control_plane.acts import BACKUP, DEEPLY_SLEEPY, SLEEPY
 from control_plane.scenes import look, made_once, serving
 from control_plane.world import World
+from lakebase_operator.api.client_status import Erasure
 from lakebase_operator.api.compute import Compute
 from lakebase_operator.plan.branch_model import FlushLayers
 from lakebase_operator.plan.model import Observed, RemoveMember, RequestKind
-from lakebase_operator.plan.operations.sleep.storage import UPKEEP_EVERY_MS, UPKEEP_MS
+from lakebase_operator.plan.operations.sleep.erasure import UPKEEP_MS
+from lakebase_operator.plan.operations.sleep.storage import UPKEEP_EVERY_MS
 from lakebase_operator.plan.planner import plan
 
 
@@ -199,6 +201,8 @@ def test_a_command_wakes_the_page_servers_alone() -> None:
 def test_page_servers_run_long_enough_for_their_upkeep_each_week() -> None:
     """Short wakes do not count: a page server gives up history and removes garbage only ten minutes after its start."""
     world = stopped()
+    # The history keeps all writes for weeks yet, so nothing is to be erased.
+    world.reset_status(world.host, world.status.but(erasure=Erasure(tried_ms=world.now, since_ms=world.now)))
     world.now += UPKEEP_EVERY_MS - 60_000
     world.connect()
     world.stop_storage()

@@ -48,6 +48,19 @@ class SleepState(OperatorModel):
     """When it wakes to erase deleted rows from the lake."""
 
 
+class Erasure(OperatorModel):
+    """The last pass in which the page servers erased deleted data."""
+
+    # When the pass ended or was given up, as Unix time in milliseconds. These are comments since the CRD has no room for more.
+    tried_ms: int
+    # Every shard has erased what the history had passed at this position.
+    lsn: str = "0/0"
+    # No write before this time is left for the history to pass.
+    since_ms: int = 0
+    # The history is known to begin after `lsn`.
+    is_behind: bool = False
+
+
 class PauseState(OperatorModel):
     """The poolers hold new transactions, because the primary is about to change or restart."""
 

@@ -220,6 +220,9 @@ class PageServers(Model):
 
 _Period = Annotated[DurationMs, within("write 1s to 3650d", 1000, PERIOD_MS_MAX)]
 _RETENTION_RULE = rules((f"{SELF_MS} >= 1000 && {SELF_MS} <= {PERIOD_MS_MAX}", "write 1s to 3650d"))
+HISTORY_MS_DEFAULT = 86_400_000
+HISTORY_SIZE_MS_MAX = 28 * 86_400_000
+"""`historySize` keeps nothing older. Both are the page servers' own values."""
 
 
 class Retention(Model):

@@ -24,7 +24,7 @@ from lakebase_operator.api.branch_status import (
     RestoreKind,
     RestoreRecord,
 )
-from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepState
+from lakebase_operator.api.client_status import Erasure, PauseState, SleepPhase, SleepState
 from lakebase_operator.api.compute_size import ComputeSize
 from lakebase_operator.api.crash_status import Crash
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
@@ -69,11 +69,11 @@ class SafekeeperGrant(OperatorModel):
     disk: str = ""
     """Identity of the disk, as reported by the safekeeper; empty until the first report."""
     restarts: int = 0
-    """How often the safekeeper was restarted because its disk had failed, or `apart` had changed before it had a node."""
+    """Restarts because its disk had failed, or `apart` had changed before it had a node."""
     is_on_trial: bool = False
-    """The safekeeper was recently restarted after a disk failure. If the disk fails again, it counts as lost."""
+    """Recently restarted after a disk failure. If the disk fails again, it counts as lost."""
     is_stand_in: bool = False
-    """The safekeeper replaces an absent one that may come back, so it waits for a node without another safekeeper."""
+    """It replaces an absent one that may come back, so it waits for a node of its own."""
     is_moving: bool = False
     """The safekeeper takes the place of a healthy one that shares its node or zone with too many others."""
     apart: Apart | None = None
@@ -282,7 +282,7 @@ class FailoverState(OperatorModel):
     request: str = ""
     """Identifier of the request that caused the change, if any."""
     started_ms: int
-    """When the change was recorded, as Unix time in milliseconds. For information only: no decision depends on it."""
+    """Unix time in milliseconds; for information only."""
     phase_started_ms: int
     detect_ms: int = 0
     """Milliseconds from the first sign that the primary was gone until the change was recorded."""
@@ -423,9 +423,7 @@ class Grants(OperatorModel):
     primary: str = ""
     """The primary's name. During a failover it is the old primary."""
     unproven: tuple[str, ...] = ()
-    """Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once the current writer
-    has a lease, which it gets only after theirs have expired.
-    """
+    """Earlier writers whose read leases may still be valid, until the current one has a lease. `?` is an unknown writer."""
     computes: tuple[ComputeGrant, ...] = ()
     safekeepers: tuple[SafekeeperGrant, ...] = ()
     membership: Configuration | None = None
@@ -559,9 +557,7 @@ class ClusterStatus(Grants):
     accepted_spec: dict[str, object] | None = None
     """On Kubernetes: the last valid spec, if it is at most 256 KiB. The operator follows it while the current spec is refused."""
     previous_spec: dict[str, object] | None = None
-    """On Kubernetes, while a change of the pods waits for its first pod: the spec before that change. If the API server refuses
-    the new pod of a lost member, the member starts as this spec says.
-    """
+    """On Kubernetes: the spec before a change that waits for its first pod. Lost members whose new pod is refused use it."""
     refused_generation: int = 0
     """The generation of a spec that the operator has refused (`ManifestRefused`), or 0."""
     phase: str = ""
@@ -620,6 +616,8 @@ class ClusterStatus(Grants):
     """On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can be corrected."""
     history: History | None = None
     """How far back branches and restores reach, and what that costs."""
+    deleted_data_in: tuple[str, ...] = Field(default=(), exclude_if=lambda value: not value)
+    """What keeps deleted data, in words."""
     slots: tuple[SlotStatus, ...] | None = None
     """The logical replication slots, 20 at most: the invalid ones, then those that hold the most WAL."""
     migrations: tuple[MigrationStatus, ...] | None = None
@@ -660,7 +658,8 @@ class ClusterStatus(Grants):
     sleep: SleepState | None = None
     """Absent while the lakebase is awake; the condition `Asleep` then says why."""
     upkeep_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
-    """With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and garbage."""
+    """With `compute.storageSleepAfter`: the page servers' last long run."""
+    erasure: Erasure | None = Field(default=None, exclude_if=lambda value: value is None)
     door_for_branches: str | None = None
     """On Kubernetes: the lakebase's proxy, if it holds the clients of its branches, too."""
     pause: PauseState | None = None

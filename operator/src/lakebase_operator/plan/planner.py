@@ -37,6 +37,7 @@ from lakebase_operator.plan.cluster.spreading import SPREADING, follow_demand
 from lakebase_operator.plan.cluster.upgraded_branch import remove_unwanted_job
 from lakebase_operator.plan.conditions import describe
 from lakebase_operator.plan.core.admission import Work, held_by
+from lakebase_operator.plan.core.deleted_data import note_holders
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.postgres_check import POSTGRES_CHECK
 from lakebase_operator.plan.core.progress import note_progress
@@ -127,6 +128,7 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
     else:
         _follow_recipes(draft)
     note_history(draft)
+    note_holders(draft)
     note_crashes(draft)
     note_migrations(draft)
     describe(draft, REPORTERS)

@@ -175,6 +175,8 @@ class PageServerReport:
     history_period_ms: int | None = None
     """The `retention.history` in force; None from an older engine, which keeps a period only if one is declared."""
     horizon_lsn: Lsn | None = None
+    erased_lsn: Lsn | None = None
+    """The horizon of this process's last finished erasure pass, or 0; None from an older engine, which makes none."""
     branch_list_version: int | None = None
     """The newest branch list that the page server knows; None from an older engine, which cannot make branches."""
     main_branch: str = ""

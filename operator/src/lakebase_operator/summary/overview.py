@@ -93,6 +93,7 @@ def summarize(situation: Situation) -> Summary:
         *_restarts(situation),
         *_survives(situation),
         *_history(situation, moment),
+        *_deleted_data(situation),
         *_backup(situation),
         *_stream(situation),
         *_branches(situation, moment),
@@ -246,6 +247,14 @@ def _history(situation: Situation, moment: Moment) -> Iterator[Row]:
         size = f" ({size_text(history.size_bytes)})" if history.size_bytes else ""
         uses = "branches" if moment.origin else "point-in-time restores and branches"
         yield Row("history", f"back to {earliest(history.begins_ms, situation.now_ms)}{size}, for {uses}")
+
+
+def _deleted_data(situation: Situation) -> Iterator[Row]:
+    if holders := situation.status.deleted_data_in:
+        stopped = "; nothing is erased while the lakebase is stopped" if situation.status.phase == DOWN else ""
+        yield Row("erasure", f"deleted data stays in {holders[0]}, and up to a day longer{stopped}")
+        if holders[1:]:
+            yield Row("erasure", f"it also stays in: {'; '.join(holders[1:])}")
 
 
 def _backup(situation: Situation) -> Iterator[Row]:

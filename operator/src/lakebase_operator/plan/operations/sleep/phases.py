@@ -31,6 +31,7 @@ from lakebase_operator.plan.core.requests import pending_request
 from lakebase_operator.plan.core.seal import is_seen_open, is_stream_in_trouble, may_be_sealed
 from lakebase_operator.plan.model import RemoveMember, RequestKind
 from lakebase_operator.plan.operations.sleep.activity import Awake, uses
+from lakebase_operator.plan.operations.sleep.erasure import note_wake
 from lakebase_operator.plan.reports import LastReport
 from lakebase_operator.resources.site import Role
 
@@ -70,6 +71,7 @@ def drive_sleep(draft: Draft, log: Log) -> None:
         and (why := next(_reasons_to_wake(draft, log, sleep), ""))
     ):
         compute = next_compute(draft)
+        note_wake(draft)
         _enter(draft, SleepPhase.WAKING)
         draft.grant(computes=(compute,))
         if log.majority_answers() and not is_term_taken(draft, log) and is_known_as_main(draft):

@@ -20,13 +20,17 @@ from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.requests import pending_request
 from lakebase_operator.plan.model import RemoveMember, RequestKind
+from lakebase_operator.plan.operations.sleep.erasure import (
+    UPKEEP_MS,
+    is_erasure_due,
+    note_erasure,
+    page_servers_running_ms,
+)
 from lakebase_operator.plan.operations.sleep.safekeepers import keep_safekeepers_stopped, release_safekeepers
 from lakebase_operator.resources.site import Role
 
 UPKEEP_EVERY_MS = 7 * 86_400_000
-UPKEEP_MS = 2_700_000
-"""Page servers run this long at least once in that period. They give up history and remove garbage only after ten minutes, and
-the scratch objects of a killed compute after forty."""
+"""Page servers run for `UPKEEP_MS` at least once in this period."""
 
 
 def drive_storage(draft: Draft, log: Log) -> None:
@@ -34,6 +38,7 @@ def drive_storage(draft: Draft, log: Log) -> None:
     sleep, period_ms = draft.stored.sleep, draft.spec.compute.storage_sleep_after
     if request := pending_request(draft, RequestKind.WAKE_STORAGE):
         draft.note(last_request=request.id)
+    note_erasure(draft)
     if sleep is None or not draft.stored.is_asleep or (period_ms is None and sleep.storage is None):
         return
     storage = sleep.storage
@@ -84,6 +89,8 @@ def _needs(draft: Draft, log: Log, storage: StorageSleep) -> Iterator[str]:
         yield "their number changes"
     if storage.lsn and log.commit_lsn > parse_lsn(storage.lsn):
         yield "a safekeeper knows of a later commit"
+    if is_erasure_due(draft):
+        yield "deleted data is to be erased"
     if stored.upkeep_ms and draft.since_ms(stored.upkeep_ms) >= UPKEEP_EVERY_MS and not _has_had_upkeep(draft):
         yield "old history and garbage are removed once a week"
 
@@ -135,8 +142,7 @@ def _flush(draft: Draft, sleep: SleepState, storage: StorageSleep) -> None:
 
 
 def _has_had_upkeep(draft: Draft) -> bool:
-    members = (draft.observed.members.get(name) for name in _servers(draft))
-    return all(member is not None and member.running_ms >= UPKEEP_MS for member in members)
+    return page_servers_running_ms(draft) >= UPKEEP_MS
 
 
 def _servers(draft: Draft) -> tuple[str, ...]:
