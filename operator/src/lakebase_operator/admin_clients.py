@@ -469,6 +469,7 @@ def _page_server_report(reply: replies.PageServerStatus) -> PageServerReport:
         history_bytes=reply.history_bytes or 0,
         history_period_ms=reply.history_period_ms,
         horizon_lsn=reply.horizon_lsn,
+        erased_lsn=reply.erased_lsn,
         branch_list_version=reply.branch_list_version,
         main_branch=reply.main_branch or "",
         borrowed_bytes=reply.borrowed_bytes,

@@ -156,6 +156,7 @@ class PageServerStatus(Reply):
     cold_bytes: NonNegativeInt | None = None
     index_bytes_needed: NonNegativeInt | None = None
     index_bytes_max: NonNegativeInt | None = None
+    erased_lsn: Position | None = None
 
 
 class Moment(Reply):
