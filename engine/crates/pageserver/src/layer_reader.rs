@@ -19,6 +19,7 @@ use layers::{
 use pgtypes::Lsn;
 use remote_storage::{ShardStore, StorageError, block_on};
 use shard::{CopiedBlock, PendingCopies, RebuildError, Rebuilt, StripeSize, poison, rebuild, stripe_size_key_of};
+use wal::Fork;
 
 use crate::{
     compaction::CompactionError,
@@ -366,7 +367,12 @@ impl LayerReader {
             _ => self.rebuilt(key, lsn, floor)?,
         };
         Ok(match rebuilt {
-            Ok(Rebuilt::Page(page)) => Image::Sound(page.0.to_vec()),
+            Ok(Rebuilt::Page(mut page)) => {
+                if let Ok(KeyKind::Block { fork: Fork::Main, .. }) = key.kind() {
+                    pgformat::erase_remnants(&mut page.0);
+                }
+                Image::Sound(page.0.to_vec())
+            }
             Ok(Rebuilt::Bytes(bytes)) => Image::Sound(bytes),
             Ok(Rebuilt::Absent) => Image::Absent,
             Err(error) => Image::Poisoned(error.poisoned().reason),

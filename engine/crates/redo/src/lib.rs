@@ -142,7 +142,6 @@ fn apply_registered(
     }
 
     let kind = record.info.info & 0xF0;
-    let free = page.free_space();
     let outcome = match record.info.rmgr {
         rmgr::XLOG if kind == xlog_kind::FPI_FOR_HINT => Outcome::Unchanged,
         rmgr::XLOG if kind == xlog_kind::FPI => return Err(RedoError::Record("it has no image")),
@@ -158,9 +157,6 @@ fn apply_registered(
         rmgr::GENERIC => generic::apply(site, page)?,
         rmgr => return Err(RedoError::Unsupported { rmgr, info: kind }),
     };
-    if !block.will_init {
-        page.erase_freed_space(free);
-    }
     Ok(match outcome {
         Outcome::Changed => {
             page.set_lsn(end);

@@ -197,21 +197,6 @@ impl Page {
         self.set_u16(UPPER, upper as u16);
     }
 
-    /// The bytes between line pointers and items.
-    pub(crate) fn free_space(&self) -> core::ops::Range<usize> {
-        self.lower()..self.upper()
-    }
-
-    /// Zeroes the free space if it has grown beyond `before`, since PostgreSQL leaves the bytes of removed items there. Pages that
-    /// keep data between these bounds, like those of the visibility map, never move them.
-    pub(crate) fn erase_freed_space(&mut self, before: core::ops::Range<usize>) {
-        let free = self.free_space();
-        let has_grown = before.end > 0 && (free.start < before.start || free.end > before.end);
-        if has_grown && self.check_header().is_ok() {
-            self.0[free].fill(0);
-        }
-    }
-
     pub(crate) fn flags(&self) -> u16 {
         self.u16(FLAGS)
     }

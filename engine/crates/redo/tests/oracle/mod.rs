@@ -242,13 +242,7 @@ impl Oracle {
             let before = is_flipped.then(|| held.page.clone());
             let mut from_trimmed = held.page.clone();
             let outcome_of_trimmed = apply(&trimmed, &touch, &mut from_trimmed, &self.context);
-            let was_clean = has_clean_free_space(&held.page);
             let outcome = apply(record, &touch, &mut held.page, &self.context);
-            // The visibility map and BRIN's range map keep their data there, and an image may have any bytes.
-            let has_items = touch.tag.fork == Fork::Main && rmgr != wal::rmgr::BRIN && !is_remade(record, touch.reason);
-            if has_items && was_clean && outcome.is_ok() && !has_clean_free_space(&held.page) {
-                self.fault(record, touch.tag, "bytes of removed items stay in the free space");
-            }
             if outcome != outcome_of_trimmed || outcome.is_ok() && from_trimmed.0 != held.page.0 {
                 let what = format!("trimmed to this block, the record gives another page: {outcome_of_trimmed:?}");
                 self.fault(record, touch.tag, &what);
@@ -457,11 +451,6 @@ fn name_of_event(event: &Event) -> &'static str {
 
 fn name_of(rmgr: u8) -> &'static str {
     rmgr_name(rmgr).unwrap_or("custom")
-}
-
-fn has_clean_free_space(page: &Page) -> bool {
-    let [lower, upper] = [12, 14].map(|at| usize::from(u16::from_le_bytes([page.0[at], page.0[at + 1]])));
-    page.0.get(lower..upper).is_some_and(|free| free.iter().all(|byte| *byte == 0))
 }
 
 /// The difference of two pages after masking.
