@@ -73,9 +73,9 @@ class Eraser:
                 self.wakes_ms.append(world.now - self.written_ms)
 
 
-def sleeping(**spec: object) -> World:
+def sleeping(shards: int = 1) -> World:
     """A lakebase whose storage will sleep."""
-    return serving(compute={**DEEPLY_SLEEPY, "replicas": 0}, **spec)
+    return serving(compute={**DEEPLY_SLEEPY, "replicas": 0}, pageServers={"shards": shards})
 
 
 def test_a_write_within_the_history_size_is_erased_after_28_days_and_then_nothing_wakes() -> None:
@@ -133,7 +133,7 @@ def test_page_servers_that_run_only_for_minutes_are_kept_for_a_pass() -> None:
 @pytest.mark.parametrize(("late_ms", "erased"), [(HOUR_MS, 2), (2 * PASS_MS_MAX, 1)])
 def test_page_servers_wait_for_the_slowest_shard_but_not_for_ever(late_ms: int, erased: int) -> None:
     """After a pass that was given up, they try again."""
-    eraser = Eraser(sleeping(pageServers={"shards": 2}), keeps_ms=0, late_ms=late_ms)
+    eraser = Eraser(sleeping(shards=2), keeps_ms=0, late_ms=late_ms)
 
     eraser.live(days=0.9)
     assert (len(eraser.erased_ms), eraser.world.page_servers) == (erased, {})
