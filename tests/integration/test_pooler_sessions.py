@@ -12,6 +12,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.proxy.session_settings import SETTINGS, TYPE_PARTS
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import Connection, value
@@ -152,6 +153,28 @@ def test_first_query_of_a_pool_is_told_from_a_login(lakebase: LocalLakebase, poo
 
 
 @pytest.mark.parametrize(
+    ("close", "reason"),
+    [
+        ("revoke connect on database {} from public", "permission denied for database"),
+        ("alter database {} allow_connections false", "not currently accepting connections"),
+    ],
+    ids=["revoked", "disallowed"],
+)
+def test_closed_database_admits_no_new_client(lakebase: LocalLakebase, pooler: str, close: str, reason: str) -> None:
+    """Regression: new clients got in over the pool's open sessions. Those that are connected go on, as without a pooler."""
+    name = f"closed_{close.split()[0]}"
+    dsn = make_conninfo(pooler, dbname=name)
+    with psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary), autocommit=True) as superuser:
+        superuser.execute(f"create database {name}".encode())
+        with connect(dsn) as earlier:
+            assert value(earlier, "select 1") == 1
+            superuser.execute(close.format(name).encode())
+            assert value(earlier, "select 1") == 1
+            with pytest.raises(psycopg.Error, match=reason), connect(dsn) as later:
+                later.execute("select")
+
+
+@pytest.mark.parametrize(
     ("login", "reason"),
     [
         ({"search_path": "s," * 53 + "tenant"}, "use ALTER ROLE"),
@@ -170,10 +193,10 @@ def test_login_that_cannot_hold_runs_no_statement(pooler: str, login: dict[str, 
 
 
 def test_first_login_of_a_pool_runs_no_sql(lakebase: LocalLakebase, pooler: str) -> None:
-    """Here PgBouncer's statement cannot be told from a client's."""
+    """PgBouncer puts the path into its statement without quotes."""
     lakebase.command("reconnect")
-    with connect(pooler, search_path="a;commit;drop/**/table/**/public.t") as client, pytest.raises(psycopg.Error):
-        client.execute("select")
+    with connect(pooler, search_path="a;commit;drop/**/table/**/public.t") as client:
+        assert value(client, "show search_path") == "a;commit;drop/**/table/**/public.t"
     with connect(pooler) as client:
         assert value(client, "select count(*) from public.t") == 0
 
@@ -424,6 +447,14 @@ def test_logins_hold_in_session_mode(lakebase: LocalLakebase) -> None:
     """Regression: of ten clients with the same `search_path`, only the first one got it."""
     pooler, direct = declare(lakebase, "session"), lakebase.dsn()
     try:
+        # Regression: in a new pool, a first statement in PgBouncer's spelling became the value of `RESET`.
+        with psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary)) as superuser:
+            superuser.execute("create user first password 'p' in role app")
+        with connect(make_conninfo(pooler, user="first", password="p")) as client:
+            client.execute("SET search_path=tenant;")
+            assert value(client, "select current_schema") == "tenant"
+            client.execute("RESET search_path")
+            assert value(client, "select current_schema") == "public"
         for login in (each for each in LOGINS for _ in range(2)):
             with connect(pooler, **login) as pooled, connect(direct, **login) as judge:
                 for step in STEPS[:-1]:
@@ -464,6 +495,7 @@ def test_names_that_differ_in_case_stay_apart_without_the_reset(lakebase: LocalL
 def test_engine_pooler_and_manual_list_the_same_settings() -> None:
     """The engine does not recognise a switch with a setting that only PgBouncer knows."""
     top = Path(__file__).parents[2]
+    assert f'c"{POOLER_ROLE}"' in (top / "engine/crates/vfs/src/pooled/postgres.rs").read_text()
     known = re.findall(r'c"(\w+)"', (top / "engine/crates/vfs/src/pooled/switch.rs").read_text())
     assert set(known) == {*SETTINGS, "session_authorization"}
     assert f"PARTS: usize = {TYPE_PARTS};" in (top / "engine/crates/vfs/src/pooled/statements.rs").read_text()

@@ -722,7 +722,9 @@ unsafe extern "C" fn send(fd: c_int, buffer: *const c_void, count: size_t, flags
         bulk_writer::pause(server, Call::Other);
         server.note_answer();
         pooled::notice_pooler();
-        mirror_session::notice_login();
+        if mirror_session::notice_login() {
+            pooled::notice_lookup();
+        }
         if server.area.is_writer() {
             // SAFETY: the caller's arguments.
             return unsafe { lease::send(server, fd, buffer, count, flags) }.unwrap_or_else(fail);

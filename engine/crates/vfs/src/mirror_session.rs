@@ -55,13 +55,14 @@ pub fn prepare() {
 }
 
 /// Sets the hooks if this process tells the mirror that its login has succeeded. For `send`: allocates nothing.
-pub fn notice_login() {
-    let Some(postgres) = POSTGRES.get() else { return };
+/// Returns whether the process has just logged in.
+pub fn notice_login() -> bool {
+    let Some(postgres) = POSTGRES.get() else { return false };
     if KNOWS_USER.load(Relaxed)
         || postgres.backend_type.load(Relaxed) != BACKEND
         || postgres.mode.load(Relaxed) != LOGGED_IN
     {
-        return;
+        return false;
     }
     KNOWS_USER.store(true, Relaxed);
     // SAFETY: the setting exists and is a C string; the hooks are null or have these types.
@@ -75,6 +76,7 @@ pub fn notice_login() {
             postgres.needs_hook.store(is_opaque as *mut c_void, Relaxed);
         }
     }
+    true
 }
 
 #[expect(clippy::missing_transmute_annotations, reason = "the fields of `Postgres` have the types")]

@@ -14,23 +14,22 @@ mod postgres;
 mod statements;
 mod switch;
 
-pub use postgres::{notice_pooler, prepare};
+pub use postgres::{notice_lookup, notice_pooler, prepare};
 
 use core::{
     ffi::CStr,
     hash::{BuildHasher, BuildHasherDefault},
 };
-use postgres::{INVALID_VALUE, LastingState, NOT_SUPPORTED, Postgres, Source, report};
+use postgres::{LastingState, NOT_SUPPORTED, Postgres, Source, report};
 use statements::Statements;
 use std::{ffi::CString, hash::DefaultHasher};
-use switch::{
-    APPLICATION_NAME, DEFAULT_MARK, LOGIN, REPORTED, SEARCH_PATH, SESSION_USER, STATE, Switch, UNREPORTED, distinct,
-};
+use switch::{APPLICATION_NAME, DEFAULT_MARK, LOGIN, REPORTED, SESSION_USER, STATE, Switch, UNREPORTED, distinct};
 
 /// Begins the pooler's `server_reset_query`. Alone it stands for `DISCARD ALL`, which an engine without this module must not run:
 /// PgBouncer would not notice the loss of `search_path`.
 const RESET: &[u8] = b"/* lakebase: reset */";
-/// Begins the [`STATE`] of a client that has not had a session yet.
+/// Begins the [`STATE`] of a client that has not had a session yet. The session that looks up its password reports it alone, and
+/// no other session has that state, so the client's first query always follows a marked switch.
 const NEW: &str = "new";
 /// The [`STATE`] of a client that keeps its session.
 const HELD: &CStr = c"held";
@@ -81,14 +80,12 @@ struct Setting {
     default: Option<CString>,
     /// What PgBouncer takes for the value of an [`UNREPORTED`] setting; `None`: the default.
     told: Option<CString>,
-    /// The report of a login's value from a switch without a mark, which may have been a client's own `SET`.
-    unconfirmed: Option<Vec<u8>>,
 }
 
 impl Session {
     fn new(postgres: &'static Postgres) -> Session {
         let names = UNREPORTED.into_iter().chain(REPORTED);
-        let settings = names.map(|name| Setting { name, default: None, told: None, unconfirmed: None }).collect();
+        let settings = names.map(|name| Setting { name, default: None, told: None }).collect();
         Session {
             postgres,
             settings,
@@ -162,17 +159,7 @@ impl Session {
         if let Some(rest) = text.strip_prefix(RESET) {
             return Query::Reset { discards: rest.is_empty() };
         }
-        // The first switch of a pool has no mark: PgBouncer gave its clients the state of this very session.
-        let Some(switch) = Switch::parse(text).filter(|it| it.is_marked() || (self.is_unused && !it.has_sql_path()))
-        else {
-            return Query::Ordinary;
-        };
-        if !switch.is_marked() && switch.value(SEARCH_PATH.to_bytes()).is_some_and(|it| it.to_bytes().contains(&b';')) {
-            self.postgres.refuse(
-                INVALID_VALUE,
-                "the pooler cannot tell this statement from a login's search_path: write SET ... TO",
-            );
-        }
+        let Some(switch) = Switch::parse(text).filter(Switch::is_marked) else { return Query::Ordinary };
         if switch.has_semicolon() || switch.parts().count() > 2 {
             // The first statement is PgBouncer's own. A later one could be part of a value, and many of them take time.
             self.postgres.set_cancel(true);
@@ -184,7 +171,6 @@ impl Session {
     fn handle_idle(&mut self) {
         let postgres = self.postgres;
         let mut is_state_due = core::mem::take(&mut self.is_unused);
-        self.settle_login();
         let is_clients = matches!(self.query, Some(Query::Ordinary) | None);
         let is_held = is_clients && !self.is_in_session_mode && self.lasting.exists(postgres);
         is_state_due |= core::mem::replace(&mut self.is_held, is_held) != is_held;
@@ -242,20 +228,6 @@ impl Session {
         }
     }
 
-    /// Decides what the query before this one was, if it looked like a switch without a mark. A real switch is always followed
-    /// by its client's query.
-    fn settle_login(&mut self) {
-        let postgres = self.postgres;
-        for setting in &mut self.settings {
-            let Some(login) = setting.unconfirmed.take() else { continue };
-            if matches!(self.query, Some(Query::Reset { .. } | Query::Switch(_))) {
-                postgres.in_transaction(|| postgres.set(setting.name, setting.default.as_deref(), Source::Login));
-            } else {
-                report(&setting.login_name(), &login);
-            }
-        }
-    }
-
     fn reset(&mut self, discards: bool) {
         let postgres = self.postgres;
         self.statements.in_doubt.clear();
@@ -283,8 +255,11 @@ impl Session {
                 "this connection to the pooler has lost its advisory locks, LISTEN, temporary tables or settings: connect again",
             );
         }
-        let is_new = !switch.is_marked()
-            || (switch.names(STATE) && switch.value(STATE).is_none_or(|it| it.to_bytes().starts_with(NEW.as_bytes())));
+        let is_new =
+            switch.names(STATE) && switch.value(STATE).is_none_or(|it| it.to_bytes().starts_with(NEW.as_bytes()));
+        if is_new {
+            postgres.check_admission();
+        }
         self.statements.in_doubt.clear();
         switch.parts().for_each(|(number, part)| self.statements.load(number, part));
         if let Some(user) = switch.value(SESSION_USER.to_bytes()) {
@@ -331,11 +306,7 @@ impl Setting {
                     name.to_string_lossy()
                 ));
             }
-            if switch.is_marked() {
-                report(&login_name, &distinct(name, login));
-            } else {
-                self.unconfirmed = Some(distinct(name, login));
-            }
+            report(&login_name, &distinct(name, login));
         }
         if login.unwrap_or(&default) != &*before {
             postgres.set(name, Some(&current), Source::Session);

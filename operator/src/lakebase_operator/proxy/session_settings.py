@@ -17,7 +17,7 @@ SETTINGS = (
 TYPE_PARTS = 87
 """The number of parameters in which a client carries the types of its prepared statements."""
 # An empty tsquery raises a notice, which is sent at once, so the engine's hook of `send` sees the query. The session that
-# looks up passwords is left out: PgBouncer would give its reports to the client that logs in.
+# looks up passwords is left out: PgBouncer gives its reports to the client that logs in, which must get only `pooler.state`.
 _CONNECT_QUERY = (
     "/* lakebase: pooled session */ SET LOCAL client_min_messages TO notice; "
     f"SELECT (CASE WHEN session_user <> $${POOLER_ROLE}$$ THEN $$ $$ END)::pg_catalog.tsquery"

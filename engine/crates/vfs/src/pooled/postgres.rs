@@ -1,13 +1,14 @@
 //! Connects a pooled [`Session`] with PostgreSQL, through functions and hooks that the server exports to extensions.
 #![allow(unsafe_code, reason = "calls PostgreSQL's functions, and sets three of its hooks")]
 
+mod admission;
 mod bind;
 mod lasting_state;
 
 use super::{
-    Session,
+    NEW, Session,
     statements::{NAME_PREFIX, Parsed},
-    switch::UNREPORTED,
+    switch::{SESSION_USER, STATE, UNREPORTED},
 };
 use core::{
     ffi::{CStr, c_char, c_int, c_long, c_void},
@@ -25,6 +26,8 @@ use std::{
 
 /// Begins the pooler's `connect_query`, which raises a notice so that PostgreSQL sends while the query runs.
 const CONNECT: &CStr = c"/* lakebase: pooled session */";
+/// The role as which PgBouncer looks up the password of each client that logs in.
+const LOOKUP_ROLE: &CStr = c"lakebase_pooler";
 /// `UNKNOWNOID`: like 0, it leaves a parameter's type to PostgreSQL.
 const UNKNOWN_TYPE: u32 = 705;
 /// `B_BACKEND` (miscadmin.h), `PGC_USERSET` (guc.h), and three levels of elog.h.
@@ -36,7 +39,7 @@ const ERROR: c_int = 21;
 /// `GUC_REPORT` (guc.h).
 const IS_REPORTED: c_int = 0x40;
 /// Values of SQLSTATE.
-pub const INVALID_VALUE: &str = "22023";
+const INVALID_VALUE: &str = "22023";
 pub const NOT_SUPPORTED: &str = "0A000";
 
 /// `GucSource` (guc.h). A value of the login is also the one that `RESET` returns to.
@@ -55,7 +58,7 @@ struct Methods {
     flush: unsafe extern "C" fn() -> c_int,
     flush_if_writable: usize,
     is_send_pending: usize,
-    put_message: unsafe extern "C" fn(u8, *const u8, usize) -> c_int,
+    put_message: PutMessage,
     put_message_noblock: usize,
 }
 
@@ -104,6 +107,7 @@ struct PlanSource {
     parameter_count: u32,
 }
 
+type PutMessage = unsafe extern "C" fn(u8, *const u8, usize) -> c_int;
 type UtilityHook = unsafe extern "C" fn(usize, usize, bool, c_int, usize, usize, usize, usize);
 type LogHook = unsafe extern "C" fn(*mut Report);
 
@@ -164,6 +168,13 @@ symbols! {
     push_snapshot = c"PushActiveSnapshot": unsafe extern "C" fn(*mut c_void),
     pop_snapshot = c"PopActiveSnapshot": unsafe extern "C" fn(),
     discard = c"DiscardCommand": unsafe extern "C" fn(&[c_int; 2], bool),
+    database = c"MyDatabaseId": &'static AtomicU32,
+    login_role = c"GetAuthenticatedUserId": unsafe extern "C" fn() -> u32,
+    check_privilege = c"object_aclcheck": unsafe extern "C" fn(u32, u32, u32, u64) -> c_int,
+    catalog_cache = c"get_object_catcache_oid": unsafe extern "C" fn(u32) -> c_int,
+    find_row = c"SearchSysCache1": unsafe extern "C" fn(c_int, usize) -> *mut c_void,
+    column_value = c"SysCacheGetAttrNotNull": unsafe extern "C" fn(c_int, *mut c_void, i16) -> usize,
+    release_row = c"ReleaseSysCache": unsafe extern "C" fn(*mut c_void),
     begin_log = c"errstart": unsafe extern "C" fn(c_int, *const c_char) -> bool,
     log_text = c"errmsg_internal": unsafe extern "C" fn(*const c_char, ...) -> c_int,
     end_log = c"errfinish": unsafe extern "C" fn(*const c_char, c_int, *const c_char),
@@ -202,20 +213,48 @@ pub fn notice_pooler() {
     if query.is_null() || postgres.backend_type.load(Relaxed) != BACKEND || HOOKS.get().is_some() {
         return;
     }
-    // SAFETY: the text of the running query, PostgreSQL's static table of methods, and hooks that are null or have these types.
-    unsafe {
-        if libc::strncmp(query, CONNECT.as_ptr(), CONNECT.count_bytes()) == 0 {
-            let earlier_methods = *postgres.methods.load(Relaxed);
-            let earlier_log_hook = transmute::<*mut c_void, Option<LogHook>>(postgres.log_hook.load(Relaxed));
-            let earlier_utility = transmute::<*mut c_void, Option<UtilityHook>>(postgres.utility_hook.load(Relaxed))
-                .unwrap_or(postgres.utility);
-            let methods = Methods { put_message, ..earlier_methods };
-            let hooks = HOOKS.get_or_init(|| Hooks { methods, earlier_methods, earlier_log_hook, earlier_utility });
-            postgres.utility_hook.store(utility as *mut c_void, Relaxed);
-            postgres.methods.store((&raw const hooks.methods).cast_mut(), Relaxed);
-            postgres.log_hook.store(log as *mut c_void, Relaxed);
-        }
+    // SAFETY: the text of the running query.
+    if unsafe { libc::strncmp(query, CONNECT.as_ptr(), CONNECT.count_bytes()) } == 0 {
+        intercept_messages(postgres, put_message);
+        postgres.utility_hook.store(utility as *mut c_void, Relaxed);
+        postgres.log_hook.store(log as *mut c_void, Relaxed);
     }
+}
+
+/// Sets a hook if this process, which has just logged in, looks up passwords for the pooler. For `send`: allocates nothing.
+pub fn notice_lookup() {
+    let Some(postgres) = POSTGRES.get() else { return };
+    // SAFETY: the setting exists and is a C string.
+    if unsafe { CStr::from_ptr((postgres.value)(SESSION_USER.as_ptr(), false, false)) } == LOOKUP_ROLE {
+        intercept_messages(postgres, put_lookup_message);
+    }
+}
+
+/// Has PostgreSQL pass its messages to `put_message`, and saves all earlier hooks.
+fn intercept_messages(postgres: &Postgres, put_message: PutMessage) {
+    // SAFETY: PostgreSQL's static table of methods, and hooks that are null or have these types.
+    let hooks = HOOKS.get_or_init(|| unsafe {
+        let earlier_methods = *postgres.methods.load(Relaxed);
+        let earlier_log_hook = transmute::<*mut c_void, Option<LogHook>>(postgres.log_hook.load(Relaxed));
+        let earlier_utility = transmute::<*mut c_void, Option<UtilityHook>>(postgres.utility_hook.load(Relaxed))
+            .unwrap_or(postgres.utility);
+        Hooks {
+            methods: Methods { put_message, ..earlier_methods },
+            earlier_methods,
+            earlier_log_hook,
+            earlier_utility,
+        }
+    });
+    postgres.methods.store((&raw const hooks.methods).cast_mut(), Relaxed);
+}
+
+/// PostgreSQL calls this for each message of a password lookup. PgBouncer notes the report for the client that logs in.
+unsafe extern "C" fn put_lookup_message(kind: u8, body: *const u8, length: usize) -> c_int {
+    if kind == b'Z' {
+        report(STATE, NEW.as_bytes());
+    }
+    // SAFETY: the caller's arguments.
+    unsafe { (hooks().earlier_methods.put_message)(kind, body, length) }
 }
 
 /// PostgreSQL calls this for each message to the pooler.
@@ -496,6 +535,10 @@ impl Postgres {
 
     /// Refuses the client's statement that follows this switch. PgBouncer would not pass on an error of the switch itself.
     pub fn refuse_next(&self, reason: &str) -> ! {
+        self.refuse_next_with(INVALID_VALUE, reason)
+    }
+
+    fn refuse_next_with(&self, code: &str, reason: &str) -> ! {
         put(b'Z', b"I");
         // SAFETY: no message is being sent or read.
         unsafe {
@@ -503,7 +546,7 @@ impl Postgres {
             (self.begin_read)();
             (self.read_byte)();
         }
-        self.refuse(INVALID_VALUE, reason)
+        self.refuse(code, reason)
     }
 }
 

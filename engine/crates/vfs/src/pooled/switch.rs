@@ -120,12 +120,6 @@ impl Switch {
     pub fn has_semicolon(&self) -> bool {
         self.changes.iter().filter_map(|change| change.1.as_ref()).any(|value| value.to_bytes().contains(&b';'))
     }
-
-    /// Whether the path is written as only a client's own statement would have it.
-    pub fn has_sql_path(&self) -> bool {
-        let path = self.value(SEARCH_PATH.to_bytes()).map_or(&[][..], CStr::to_bytes).trim_ascii();
-        !self.has_semicolon() && (path.ends_with(b"'") || path.starts_with(b"'") || path == b"DEFAULT")
-    }
 }
 
 /// Returns a value for a report. PgBouncer compares without regard to case, so names in which case counts get their digest.

@@ -14,6 +14,7 @@
 #include "access/xlog_internal.h"
 #include "access/xloginsert.h"
 #include "access/xlogrecovery.h"
+#include "catalog/objectaddress.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_class.h"
 #include "catalog/pg_control.h"
@@ -37,7 +38,9 @@
 #include "storage/standby.h"
 #include "tcop/tcopprot.h"
 #include "tcop/utility.h"
+#include "utils/acl.h"
 #include "utils/guc.h"
+#include "utils/syscache.h"
 #include "utils/memutils.h"
 #include "utils/snapmgr.h"
 #include "utils/wait_event.h"
@@ -266,6 +269,18 @@ IS(GetTransactionSnapshot, Snapshot(void));
 IS(PushActiveSnapshot, void(Snapshot));
 IS(PopActiveSnapshot, void(void));
 IS(DiscardCommand, void(DiscardStmt *, bool));
+IS(MyDatabaseId, uint32);
+IS(GetAuthenticatedUserId, uint32(void));
+IS(object_aclcheck, AclResult(uint32, uint32, uint32, uint64));
+IS(get_object_catcache_oid, int(uint32));
+IS(SearchSysCache1, HeapTuple(int, Datum));
+IS(SysCacheGetAttrNotNull, Datum(int, HeapTuple, int16));
+IS(ReleaseSysCache, void(HeapTuple));
+EQUAL(ACLCHECK_OK, 0);
+EQUAL(ACL_CONNECT, 1 << 11);
+EQUAL(DatabaseRelationId, 1262);
+EQUAL(Anum_pg_database_datname, 2);
+EQUAL(Anum_pg_database_datallowconn, 7);
 IS(errstart, bool(int, const char *));
 IS(errmsg_internal, int(const char *, ...));
 IS(errfinish, void(const char *, int, const char *));
