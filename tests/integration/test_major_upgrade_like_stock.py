@@ -69,7 +69,7 @@ def test_the_regression_database_dumps_like_after_a_stock_upgrade() -> None:
     ) as lakebase:
         lakebase.change(bootstrap={"import": {"from": {"path": str(root / "old")}}})
         lakebase.up()
-        lakebase.command("upgrade", "--to", "18", "--yes", timeout_seconds=600)
+        lakebase.command("upgrade", "--to", "18", "--yes", "--may-empty-unlogged", timeout_seconds=600)
         ours = dump(superuser_dsn(lakebase.directory, lakebase.status().primary, "regression"), root)
         amcheck(lakebase)
 

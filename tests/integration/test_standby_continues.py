@@ -48,8 +48,11 @@ def test_both_sides_have_equal_dumps_but_for_what_the_commands_have_named(seed: 
         shutil.copytree(east.directory.secrets, west.directory.secrets, dirs_exist_ok=True)
         before, settings = dump_all(east), run_sql(east, "postgres", _SETTINGS)
 
-        handed_over = east.command("handover", "--yes").stdout
-        rehearsed, shown = west.command("promote", "--dry-run").stdout, west.command("status", check=False).stdout
+        refused = east.command("handover", "--yes", check=False)
+        assert re.search("nothing was changed.*public.cache in live", refused.stderr), refused
+        assert "public.cache in live" in east.command("export", str(tmp_path / "exported")).stderr
+        handed_over = east.command("handover", "--yes", "--may-empty-unlogged").stdout
+        rehearsed, shown = (west.command("promote", "--dry-run").stdout, west.command("status", check=False).stdout)
         announced = west.command("promote", "--yes").stdout.partition("promoted: ")[0]
 
         after = dump_all(west)

@@ -171,6 +171,7 @@ def play_handover(scene: Scene) -> None:
     scene.write(backup=STORE, stream=STORE)
     ended = {**STORE, "handover": {"phase": "ended", "number": 1}}
     scene.operator = lambda asked: {**back_up(asked), "stream": ended}
+    _play_empty_primary(scene)
 
 
 def play_revival(scene: Scene) -> None:
@@ -202,6 +203,11 @@ def play_upgrade(scene: Scene, old: str = "170011", new: str = "180006") -> None
     """Has the operator open the branch of the rehearsal, and then upgrade between these releases. There is no slot or table."""
     done = {"kind": "Restore", "fromBranch": "present", "branch": "new", "upgradedTo": 18, "standstillMs": 7000}
     scene.operator = lambda asked: {"restores": [{"request": asked, "finishedMs": 1, **done}]}
+    _play_empty_primary(scene, old, new)
+
+
+def _play_empty_primary(scene: Scene, old: str = "", new: str = "") -> None:
+    """Answers each list with nothing, and with the release `old` for the lakebase and `new` for its branches."""
 
     def superuser(target: Target) -> object:
         def ask(_: str, query: str) -> str:

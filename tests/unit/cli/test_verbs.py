@@ -4,6 +4,7 @@ import json
 import os
 import re
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import cast
 
 import pytest
@@ -14,11 +15,15 @@ from lakebase_operator import naming
 from lakebase_operator.api.maintenance import NOW
 from lakebase_operator.api.pooler import RECONNECTED
 from lakebase_operator.cli import commands_and_options
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.local.declare import declare
+from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.parsing import Program, Verb
 from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.users import OtherLogins, find_user
 from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.postgres.connection import DATABASES
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.user_messages import CommandFailed
 from lakebase_testing.verb_plays import (
@@ -420,6 +425,7 @@ def test_promote_and_handover_name_what_would_not_move(scene: Scene) -> None:
 
     branches = [{"name": name, "branch": name, "state": state} for name, state in (("dev", "Made"), ("old", "Expired"))]
     entries = [{"entry": "role ann", "digest": "1"}, {"entry": "role bob", "digest": "1", "problem": "no such group"}]
+    play_handover(scene)
     scene.write(stream=STORE, slots=[{"name": "orders"}], branches=branches, entries=entries)
     said = scene.type("handover", "", 1)
     for words in ("unlogged tables are emptied", "new copy: orders\n", "delete demo: dev\n", "apply them: role bob\n"):
@@ -513,6 +519,33 @@ def test_a_rehearsal_without_tables_foresees_their_refusal(scene: Scene, old: st
     shown = scene.type("upgrade", "--to 18 --rehearse")
 
     assert (verdict in shown, "postgresql://" in shown) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("verb", "play", "options"), [("upgrade", play_upgrade, "--to 18 --yes"), ("handover", play_handover, "--yes")]
+)
+def test_unlogged_rows_are_given_up_only_on_request(
+    scene: Scene, verb: str, play: Callable[[Scene], object], options: str
+) -> None:
+    """Regression: `--yes` emptied the tables, and the upgrade did not even name them."""
+    play(scene)
+
+    def superuser(target: Target) -> object:
+        def ask(database: str, query: str) -> str:
+            if "relpersistence = 'u'" in query:
+                return json.dumps([["r", "public.carts", True], ["r", "public.empty", False]])
+            if database == "app":
+                return '{"advice": []}'
+            return '["app"]' if (target.name, query) == ("demo", DATABASES) else "[]"
+
+        return nullcontext(ask)
+
+    for target in (LocalTarget, KubernetesTarget):
+        scene.monkeypatch.setattr(target, "superuser", superuser)
+
+    assert "would lose their contents: public.carts in app. " in scene.type(verb, options, 1)
+    named = "lose their rows: public.carts in app, public.empty in app"
+    assert named in scene.type(verb, f"{options} --may-empty-unlogged")
 
 
 FENCED: Object = {"conditions": [{"type": "Fenced", "status": "True", "reason": "MajorityFenced"}]}

@@ -169,7 +169,10 @@ fn left_out(directory: &Path, disabled_settings: &[String]) -> Result<Vec<String
         left_out.push(format!("settings that need files which stay behind ({lines}): declare those that you need"));
     }
     if let count @ 1.. = filled_unlogged_relations(directory)? {
-        left_out.push(format!("the contents of unlogged tables, indexes and sequences ({count}): they begin empty"));
+        left_out.push(format!(
+            "the contents of unlogged tables, indexes and sequences ({count}): they begin empty, so copy their rows from the \
+             old server before you delete it; `\\d+` in psql lists them"
+        ));
     }
     if packed_statistics(directory)?.is_none() {
         left_out.push(format!("{}: it is too large; run ANALYZE in each database afterwards", STATISTICS.path()));

@@ -44,6 +44,7 @@ _BEFORE = option(
 )
 _LONGER = ", and longer while data is being loaded"
 # Pods may have to wait for a node, a volume and an image.
+_MAY_EMPTY_UNLOGGED = option("--may-empty-unlogged", "", "with --yes: go on even if unlogged tables lose their rows")
 _TIMEOUT = option(
     "--timeout",
     "S",
@@ -446,6 +447,7 @@ def _data(on: _Platform) -> list[Verb]:
                 type=value("seconds"),
             ),
             option("-y --yes", "", "do not ask for confirmation"),
+            _MAY_EMPTY_UNLOGGED,
             _TIMEOUT,
             exclusive=["--to --undo", "--rehearse --undo"],
             needs="--to --undo",
@@ -719,6 +721,7 @@ def _operations(on: _Platform) -> list[Verb]:
             "End all writes, so that `promote` on the standby loses nothing",
             option("--cancel", "", "write here again, unless the standby was promoted"),
             option("-y --yes", "", "do not ask for confirmation"),
+            _MAY_EMPTY_UNLOGGED,
             _TIMEOUT,
             branches=False,
         ),

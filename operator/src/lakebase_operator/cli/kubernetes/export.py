@@ -10,6 +10,7 @@ from lakebase_operator.cli.kubernetes.kubectl import follow
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.verbs.history import refuse_left_time
+from lakebase_operator.cli.verbs.unlogged import left_out_of_export
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import owner_of
 from lakebase_operator.platform.kubernetes.pod_status import container_of, process_of
@@ -40,6 +41,8 @@ def export(lakebase: KubernetesTarget, *, claim: str, size: int | None, at: str)
             f"or run `{lakebase.command.kubectl('delete', 'pod', name)}`"
         )
     _ensure_claim(lakebase, claim, size or 0)
+    for sentence in left_out_of_export(lakebase):
+        lakebase.session.person.remark(sentence)
     made = lakebase.session.wait(lakebase.session.api.create(wanted))
     try:
         _run(lakebase, name)

@@ -9,6 +9,7 @@ from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.verbs.history import find_target, refuse_left_time
+from lakebase_operator.cli.verbs.unlogged import left_out_of_export
 from lakebase_operator.platform.local.certificates import OPERATOR
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.resources.site import Port, Role
@@ -33,4 +34,6 @@ def export(directory: Directory, *, to: Path, at: str | None) -> None:
     if at is not None and (moment := find_target(target.page_servers, Person(0), "--at", at)):
         refuse_left_time(status, moment)
         words.append(f"--at={moment}")
+    for sentence in left_out_of_export(target):
+        Person(0).remark(sentence)
     os.execv(settings.engine.lakebase, [settings.engine.lakebase, *words])

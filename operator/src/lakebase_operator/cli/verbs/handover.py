@@ -9,11 +9,14 @@ from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target, no_standby, only_lakebase
 from lakebase_operator.cli.verbs.backup import back_up
 from lakebase_operator.cli.verbs.handover_leftovers import leftovers
+from lakebase_operator.cli.verbs.unlogged import find_unlogged
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.user_messages import CommandFailed
 
 
-def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, timeout: float) -> None:
+def hand_over(
+    lakebase: Target, person: Person, *, cancel: bool, yes: bool, may_empty_unlogged: bool, timeout: float
+) -> None:
     """Raises: CommandFailed."""
     lakebase.check_running()
     only_lakebase(lakebase, "handover")
@@ -27,12 +30,18 @@ def hand_over(lakebase: Target, person: Person, *, cancel: bool, yes: bool, time
         _carry_out(lakebase, person, RequestKind.CANCEL_HANDOVER, timeout)
         person.tell(f"the handover is cancelled: {lakebase.name} goes on")
         return
-    for line in leftovers(lakebase, status):
+    unlogged, keeps_unlogged = find_unlogged(lakebase), yes and not may_empty_unlogged
+    if keeps_unlogged:
+        unlogged.refuse_loss()
+    for line in leftovers(lakebase, status, unlogged):
         person.tell(line)
     if not yes:
         person.confirm(f"Stop all writes to {lakebase.name}, until its standby is promoted?")
     # The stream lacks files outside WAL, such as those of ALTER SYSTEM. A new backup also leaves little to replay.
     back_up(lakebase, person, prove=False, keep=None, timeout=timeout)
+    if keeps_unlogged and unlogged.tables:
+        # The backup may have taken long enough for an empty table to get rows.
+        find_unlogged(lakebase).refuse_loss()
     _carry_out(lakebase, person, RequestKind.HANDOVER, timeout)
     person.tell(
         "writes have ended, and the stream has every commit: "

@@ -14,6 +14,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.verbs.branch import EXPIRES_AFTER_MS, branch_manifest, make_branch
 from lakebase_operator.cli.verbs.restore import carry_out, present_state, preview, restore
+from lakebase_operator.cli.verbs.unlogged import find_unlogged
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.postgres.connection import DATABASES, Ask
 from lakebase_operator.postgres.inspect.upgraded_text import stored_values
@@ -41,6 +42,7 @@ def upgrade(
     rehearse: bool,
     give_up_after: float | None,
     yes: bool,
+    may_empty_unlogged: bool,
     timeout: float,
 ) -> None:
     """Returns when the rehearsal, the upgrade or the undo is done. Raises: CommandFailed."""
@@ -60,14 +62,16 @@ def upgrade(
             "otherwise, use pg_dump to move the data to an older version"
         )
     seconds = _rehearse(lakebase, person, to, timeout, keeps_branch=rehearse)
+    unlogged = find_unlogged(lakebase)
+    if yes and not rehearse and not may_empty_unlogged:
+        unlogged.refuse_loss()
+    for sentence in unlogged.sentences():
+        person.tell(f"In the upgrade, {sentence}")
     if rehearse:
         return
     limit = give_up_after or math.ceil(60 + 3 * seconds)
     kept_for = format_duration(lakebase.accepted_spec().retention.undo_for)
-    person.tell(
-        "Sessions are disconnected and unlogged tables are emptied, as in a failover. "
-        "Clients of a pooler in transaction mode stay connected and wait."
-    )
+    person.tell("Sessions are disconnected. Clients of a pooler in transaction mode stay connected and wait.")
     person.tell(
         f"If PostgreSQL {to} is not ready after {limit:g} s, the upgrade is cancelled and PostgreSQL {present} restarts."
     )
