@@ -1,6 +1,7 @@
 """Which images of extensions a lakebase gets on Kubernetes, what its pods make of them, and what is said when that fails."""
 
 import asyncio
+import re
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
@@ -22,7 +23,13 @@ from lakebase_operator.platform.kubernetes.jobs import job_of
 from lakebase_operator.platform.kubernetes.pod_status import process_of
 from lakebase_operator.resources.kubernetes.eligible_nodes import node_from
 from lakebase_operator.resources.kubernetes.extension_choice import extension_images, imageless_extensions
-from lakebase_operator.resources.kubernetes.extensions import EMPTY_STATUS, MERGER, has_image_volumes, images_of
+from lakebase_operator.resources.kubernetes.extensions import (
+    EMPTY_STATUS,
+    LOAD_CHECK,
+    MERGER,
+    has_image_volumes,
+    images_of,
+)
 from lakebase_operator.resources.kubernetes.job_pod import job_pod
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import NODES
@@ -218,6 +225,16 @@ def test_image_that_cannot_be_pulled_is_named_and_ends_a_job() -> None:
     assert trouble.startswith(f"the image {TIMESCALE} of the extension timescaledb cannot be pulled: push it")
     assert job is not None
     assert (job.state, job.message) == (JobState.FAILED, trouble)
+
+
+def test_pod_checks_that_each_image_can_be_loaded() -> None:
+    """Otherwise the error comes with the first query. `integration/test_extensions_added.py` runs the check."""
+    containers = pods(databases=shop("rum", "timescaledb"))["demo-0"]["spec"]["initContainers"]
+
+    (command,) = ("\n".join(it["command"]) for it in containers if it["name"] == MERGER)
+
+    assert LOAD_CHECK in command
+    assert re.findall(r"^check_loading \S+/17 \S+/17/(\S+)$", command, re.MULTILINE) == ["rum", "timescaledb"]
 
 
 def test_compute_whose_extensions_cannot_be_added_has_ended() -> None:
