@@ -270,6 +270,11 @@ def compile_extension(source: Path, target: Path) -> None:
 
 def vacuum_deleted(connection: Connection, tables: str) -> None:
     """Removes all deleted rows and index entries, but no pages. A snapshot of the agent or a pinned page would keep some."""
+    wait_for_older_snapshots(connection)
+    connection.execute(f"vacuum (freeze, index_cleanup on, truncate off) {tables}".encode())
+
+
+def wait_for_older_snapshots(connection: Connection) -> None:
+    """Waits until no other session can see the rows that are deleted by now."""
     older = "select count(coalesce(backend_xmin, backend_xid)) from pg_stat_activity where pid <> pg_backend_pid()"
     wait_for("the end of older snapshots", lambda: number(connection, older) == 0)
-    connection.execute(f"vacuum (freeze, index_cleanup on, truncate off) {tables}".encode())
