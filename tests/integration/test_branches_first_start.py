@@ -7,7 +7,7 @@ from typing import LiteralString
 
 import psycopg
 import pytest
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.sql import SQL
 
 from lakebase_operator.postgres.connection import DeclarationFailed
@@ -111,9 +111,13 @@ def test_the_owners_functions_do_not_run_as_the_superuser_and_a_restore_keeps_to
 @pytest.mark.promise("A new branch reaches no foreign server until its user says so")
 @pytest.mark.promise("No password of the parent opens a branch, or can be read in it")
 def test_a_branch_has_neither_the_foreign_servers_nor_the_passwords_of_its_parent(lakebase: LocalLakebase) -> None:
-    """Regression: anonymizing a branch overwrote the rows of a foreign partition, and a DELETE in a branch removed them."""
+    """Regression: anonymizing a branch overwrote the rows of a foreign partition, and a DELETE in a branch removed them.
+
+    dblink with an address in its argument wrote to production, too.
+    """
     real = conninfo_to_dict(lakebase.dsn())
     server = SQL("options (host {}, port {}, dbname 'postgres')").format(real["host"], real["port"])
+    production = make_conninfo(lakebase.dsn(), dbname="postgres", user="remote", password="of-production")
     with as_superuser(lakebase) as connection:
         connection.execute("create role remote login superuser password 'of-production'")
         connection.execute("create database shop")
@@ -138,6 +142,21 @@ def test_a_branch_has_neither_the_foreign_servers_nor_the_passwords_of_its_paren
         with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
             psycopg.connect(branch.dsn(), user="remote", password="of-production")
         with psycopg.connect(branch.superuser("shop"), autocommit=True) as copy:
+            for call in (
+                "dblink_exec(%s, 'delete from users')",
+                "dblink(%s, 'select 1') t (n int)",
+                "dblink_connect(%s)",
+            ):
+                with pytest.raises(
+                    psycopg.Error, match=r"disconnected in this branch: CALL lakebase_reconnect\('dblink'\)"
+                ):
+                    copy.execute(f"select * from {call}", [production])
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                copy.execute("set session authorization app; call lakebase_reconnect('dblink')")
+            copy.execute("alter database shop owner to app")
+            copy.execute(
+                "set session authorization app; call lakebase_reconnect('dblink'); reset session authorization"
+            )
             assert value(copy, "select umoptions from pg_user_mapping") == ["user=remote", "password=removed"]
             copy.execute("alter user mapping for public server billing options (set password 'of-production')")
             for statement in ("delete from users", "select dblink_exec('billing', 'delete from users')"):
@@ -145,6 +164,7 @@ def test_a_branch_has_neither_the_foreign_servers_nor_the_passwords_of_its_paren
                     copy.execute(statement)
             copy.execute("alter server billing options (drop service)")
             assert value(copy, "table users") == "ana"
+            assert value(copy, "select * from dblink('billing', 'table users') t (mail text)") == "ana"
         recovered = value(remote, "select datname from pg_database where starts_with(datname, 'shop_')")
         with psycopg.connect(where, dbname=str(recovered)) as copy:
             assert value(copy, "table users") == "ana"

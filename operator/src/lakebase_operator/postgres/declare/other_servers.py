@@ -51,6 +51,26 @@ UPDATE pg_foreign_data_wrapper w SET fdwhandler = 0 FROM pg_proc p
 WHERE p.oid = fdwhandler AND prosrc NOT IN ('postgres_fdw_handler', 'file_fdw_handler')
   AND w.oid IN (SELECT srvfdw FROM pg_foreign_server)
 """
+# These take an address from their caller. With a library that does not exist they fail, and the error quotes its name.
+_HIDE_LIBRARIES = """
+UPDATE pg_proc SET probin = format('%%s: CALL lakebase_reconnect(%%L) enables %%s', %(mark)s::text, extension, probin)
+FROM (VALUES ('dblink', 'dblink_connect'), ('dblink', 'dblink_exec'), ('dblink', 'dblink_record'), ('http', 'http_request'),
+  ('plproxy', 'plproxy_call_handler')) AS connecting (extension, symbol)
+WHERE prosrc = symbol AND strpos(probin, extension) > 0 AND NOT starts_with(probin, %(mark)s)
+"""
+# Every database has the schema pg_catalog, no user can write there, and pg_dump leaves it out, except for its grants.
+_RECONNECT = f"""
+CREATE OR REPLACE PROCEDURE pg_catalog.lakebase_reconnect(extension text)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE mark text := format('{DISCONNECTED}: CALL lakebase_reconnect(%L) enables ', extension);
+BEGIN
+  IF NOT pg_has_role(session_user, 'pg_database_owner', 'USAGE') THEN
+    RAISE insufficient_privilege USING MESSAGE = 'only the owner of the database may reconnect an extension';
+  END IF;
+  UPDATE pg_proc SET probin = substr(probin, length(mark) + 1) WHERE starts_with(probin, mark);
+  IF NOT FOUND THEN RAISE NOTICE 'no extension % is disconnected in this database', extension; END IF;
+END $$
+"""
 # ANALYZE keeps samples of the values.
 _FORGET_SAMPLES = """
 DELETE FROM pg_statistic WHERE starelid = ANY (ARRAY(SELECT to_regclass(it)::oid FROM unnest(%s::text[]) AS it))
@@ -88,6 +108,8 @@ def _disconnect_database(connection: Connection) -> None:
             connection.execute(sql.SQL(_REMOVE_OPTIONS).format(pattern=pattern, **names))
         connection.execute(_ADD_SERVICE, {"mark": DISCONNECTED})
         connection.execute(_REMOVE_HANDLERS)
+    if connection.execute(_HIDE_LIBRARIES, {"mark": DISCONNECTED}).rowcount:
+        connection.execute(_RECONNECT)
     for table, change in _TABLES.items():
         if connection.execute(_IS_OF_SUPERUSER, [".".join(table)]).fetchone():
             connection.execute(sql.SQL("UPDATE {} SET {}").format(sql.Identifier(*table), change))
