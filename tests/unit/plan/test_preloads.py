@@ -278,6 +278,9 @@ def test_the_primary_is_asked_before_a_library_of_an_own_image_is_loaded() -> No
         ({"databases": shop("timescaledb")}, "timescaledb.max_background_workers", "0"),
         ({"databases": shop("pglogical")}, "max_worker_processes", "0"),
         ({"databases": shop("pg_partman")}, "pg_partman_bgw.dbname", ""),
+        # ALTER SYSTEM may load what is installed.
+        ({"is_local": True}, "max_worker_processes", "0"),
+        ({"postgres": {"image": "own"}}, "timescaledb.max_background_workers", "0"),
         (
             {"postgres": {"parameters": {LIBRARIES: "pg_partman_bgw", "PG_partman_bgw.dbname": "shop"}}},
             "pg_partman_bgw.dbname",
@@ -288,6 +291,7 @@ def test_the_primary_is_asked_before_a_library_of_an_own_image_is_loaded() -> No
 def test_the_first_start_of_a_branch_has_no_scheduler(spec: dict[str, object], setting: str, value: str) -> None:
     """A job that is due would run before the operator can connect."""
     world = serving(databases=spec.get("databases", []), postgres=spec.get("postgres", {}))
+    world.site.has_volumes = "is_local" not in spec
     world.declare_branch("a")
 
     def files() -> list[str]:

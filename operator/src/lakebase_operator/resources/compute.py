@@ -52,6 +52,7 @@ def compute(
     is_sealed: bool = False,
     is_closed: bool = False,
     holds_jobs: bool = False,
+    schedulers: Sequence[str] = (),
     has_tls: bool | None = None,
     preloaded: Mapping[str, str] | None = None,
 ) -> Manifest:
@@ -61,6 +62,7 @@ def compute(
     is_sealed: PostgreSQL admits only the operator, and starts neither subscriptions nor scheduled jobs.
     is_closed: PostgreSQL admits only the operator. Unlike a seal, this ends by a reload.
     holds_jobs: a pg_cron that the database's own configuration files load starts no job. Unlike a seal, this ends by a reload.
+    schedulers: the installed ones, which a seal also holds back if the manifest does not load them.
     has_tls: whether PostgreSQL offers TLS with its member's certificate, if not as the spec alone asks for.
     preloaded: the settings of declared extensions, if not those that the spec alone asks for.
 
@@ -98,7 +100,7 @@ def compute(
     has_tls = spec.needs_tls if has_tls is None else has_tls
     parameters |= {**loaded, **(tls_settings(place) if has_tls else {}), **site.postgres_parameters}
     if is_sealed:
-        sealed = sealed_settings(spec, loaded)
+        sealed = sealed_settings(spec, loaded, schedulers)
         parameters = {name: value for name, value in parameters.items() if name.lower() not in sealed} | sealed
     chosen = {name.lower() for name in parameters}
     derived = {name: value for name, value in settings(disk_size).items() if name not in chosen}

@@ -9,7 +9,7 @@ from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.naming import KEEPS_JOBS, KEEPS_PASSWORDS, KEEPS_SERVERS
 from lakebase_operator.plan.branch.roles import awaits_entries
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
-from lakebase_operator.plan.cluster.extensions import wanted_preloads
+from lakebase_operator.plan.cluster.extensions import installed_schedulers, wanted_preloads
 from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
@@ -79,7 +79,9 @@ def is_closed(draft: Draft) -> bool:
 
 def has_jobs(draft: Draft) -> bool:
     """Whether PostgreSQL may load a scheduler that only a seal holds back."""
-    return not _keeps_jobs(draft) and has_scheduled_jobs(draft.spec, wanted_preloads(draft))
+    return not _keeps_jobs(draft) and has_scheduled_jobs(
+        draft.spec, wanted_preloads(draft), installed_schedulers(draft)
+    )
 
 
 def _keeps_jobs(draft: Draft) -> bool:

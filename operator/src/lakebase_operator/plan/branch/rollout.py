@@ -37,7 +37,7 @@ from lakebase_operator.plan.branch.store_check import may_restart
 from lakebase_operator.plan.branch.terms import SWITCHOVER_LAG_MAX_BYTES, record
 from lakebase_operator.plan.branch.unlogged_rows import awaited_for_unlogged_rows
 from lakebase_operator.plan.cluster.addresses import has_wrong_addresses
-from lakebase_operator.plan.cluster.extensions import supplied, wanted_preloads
+from lakebase_operator.plan.cluster.extensions import installed_schedulers, supplied, wanted_preloads
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
 from lakebase_operator.plan.cluster.membership import is_disk_gone
 from lakebase_operator.plan.core.admission import Work, held_by
@@ -202,6 +202,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             is_sealed=is_sealed(draft),
             is_closed=is_closed(draft),
             holds_jobs=holds_jobs(draft),
+            schedulers=installed_schedulers(draft),
             has_tls=draft.held and draft.held.has_tls,
             preloaded=wanted_preloads(draft) if preloads else {},
         )

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 
 from lakebase_operator.api.debian_extensions import package_of, package_of_library
 from lakebase_operator.api.extension_images import Images, absent_packages, package_in, references
-from lakebase_operator.api.extension_needs import ALWAYS_PRELOADED, needs_of, with_required
+from lakebase_operator.api.extension_needs import ALWAYS_PRELOADED, CRON, NEEDS, needs_of, with_required
 from lakebase_operator.api.roles import DeclaredDatabase, Ensure, ExtensionRecord, Supply
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.core.draft import Draft, Kind
@@ -44,6 +44,14 @@ def supplied(draft: Draft) -> Supplied:
     held = (draft.held and draft.held.libraries) or {}
     wanted = {**supplied_extensions(draft.spec, _of_lakebase(draft), is_usable), **held}
     return {name: served for name, served in wanted.items() if is_usable(name)}
+
+
+def installed_schedulers(draft: Draft) -> list[str]:
+    """The extensions with jobs that the computes have, or may have in an own image. pg_cron is held back without a seal."""
+    is_installed, images = installed_at(draft.site, draft.stored.postgres_major), draft.observed.fleet.extension_images
+    is_own = bool(draft.spec.postgres.image)
+    schedulers = (name for name, needs in NEEDS.items() if needs.jobs and name != CRON)
+    return [name for name in schedulers if is_installed(name) and (is_own or not _may_be_missing(draft, name, images))]
 
 
 def unconfirmed(draft: Draft, *, has_run: bool = False) -> frozenset[str]:
