@@ -6,6 +6,7 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 
 import psycopg
 import pytest
@@ -384,6 +385,12 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
             assert value(connection, libraries) == ["reader"]
         run_inside(lakebase, "insert into settings values (2)")
         assert "the rows of public.settings differ" in migrate(lakebase, "back", "--yes", check=False)
+        unlogged = "begin; set local session_replication_role = replica; {}; commit"
+        for run in (old.run, partial(run_inside, lakebase)):
+            run(unlogged.format("revoke select on settings from public"))
+        assert "may not read public.settings" in migrate(lakebase, "back", "--yes", check=False)
+        for run in (old.run, partial(run_inside, lakebase)):
+            run(unlogged.format("grant select on settings to public"))
         run_inside(lakebase, "delete from settings where n = 2")
         migrate(lakebase, "back", "--yes")
 

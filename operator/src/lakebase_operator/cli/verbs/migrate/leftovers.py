@@ -95,9 +95,14 @@ def refuse_unwritable(origin: Session, destination: Session, tables: Sequence[Ta
     """Raises: CommandFailed if rows of an extension's table would stay behind, because the destination's user may not write."""
     if not (left := [it for it in tables if it.is_of_extension and it.is_readable and it not in moved]):
         return
-    # The rows of a table that cannot be read there have not come from there either, as `check` has said.
-    readable = {it.name for it in read_tables(destination) if it.is_readable}
-    unequal = _differing(origin, destination, [(it, "") for it in left if it.name in readable])
+    is_readable = {it.name: it.is_readable for it in read_tables(destination)}
+    hidden = (it for it in left if not is_readable.get(it.name, True))
+    if names := [shown(it.name) for it in hidden if origin.holds(f"EXISTS ({_rows(it)})")]:
+        raise CommandFailed(
+            f"the user of {destination.side} may not read {names_text(names)}, whose rows would stay behind: "
+            f"GRANT ALL on those tables on both sides, or copy the rows yourself and delete them in {origin.side}"
+        )
+    unequal = _differing(origin, destination, [(it, "") for it in left if is_readable.get(it.name)])
     if names := [shown(it.name) for it in unequal]:
         raise CommandFailed(
             f"the rows of {names_text(names)} differ, and the user of {destination.side} may not write there: "
