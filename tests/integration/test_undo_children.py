@@ -134,6 +134,9 @@ CREATE TABLE stock (tenant_id int, id int, PRIMARY KEY (tenant_id, id));
 CREATE TABLE stock_1 (PRIMARY KEY (tenant_id, id)) INHERITS (stock); CREATE TABLE stock_2 (extra int) INHERITS (stock);
 INSERT INTO stock_1 VALUES (7, 1), (8, 2);
 CREATE TABLE hyper (LIKE keyed); SELECT create_hypertable('hyper', by_range('id', 10)); INSERT INTO hyper VALUES (1, 7), (2, 8);
+CREATE TABLE parted (LIKE keyed) PARTITION BY LIST ((tenant_id + 0));
+CREATE TABLE parted_7 PARTITION OF parted (PRIMARY KEY (id)) FOR VALUES IN (7);
+CREATE TABLE parted_8 PARTITION OF parted (PRIMARY KEY (id)) DEFAULT; INSERT INTO parted TABLE keyed_1;
 CREATE TABLE packed (LIKE keyed INCLUDING ALL); INSERT INTO packed VALUES (1, 7), (2, 8)
 """
 
@@ -145,14 +148,18 @@ def pairs(connection: Connection, *tables: str) -> list[str]:
 
 
 def test_key_that_another_child_has_taken_is_a_conflict(lakebase: LocalLakebase, app: Connection) -> None:
-    """No index spans the children. Regression: the parent then had two rows with the key."""
-    commit(app, FAMILIES.format("reused"))
-    xid = commit(app, "DELETE FROM keyed; DELETE FROM notes; DELETE FROM logs WHERE tenant_id = 7")
+    """No index spans the children, or the partitions. Only a key that two of them had before may be there twice again.
+
+    Regression: the parent had two rows with the key.
+    """
+    commit(app, FAMILIES.format("reused"), "INSERT INTO logs_2 VALUES (3, 7)")
+    xid = commit(app, "DELETE FROM keyed; DELETE FROM notes; DELETE FROM logs WHERE tenant_id = 7; DELETE FROM parted")
     commit(app, "INSERT INTO keyed_2 VALUES (1, 8); INSERT INTO notes_2 VALUES (1, 8)")
+    commit(app, "INSERT INTO logs_1 VALUES (3, 8); INSERT INTO parted VALUES (1, 8)")
 
     stored(lakebase).command("revert", xid, "--apply", "--skip-conflicts")
 
-    assert pairs(app, "keyed", "notes", "logs") == ["1:8 2:7", "1:8 2:7", "1:7 1:8 2:8 2:8"]
+    assert pairs(app, "keyed", "notes", "parted", "logs") == [*["1:8 2:7"] * 3, "1:7 1:8 2:8 2:8 3:8"]
     commit(app, "DROP TABLE hyper; DROP SCHEMA reused CASCADE")
 
 
@@ -172,9 +179,12 @@ def test_row_that_may_have_changed_its_customer_stays(lakebase: LocalLakebase, a
         commit(app, moving.format("hyper", row, "hyper", "id + 10"))
     commit(app, "DELETE FROM logs WHERE tenant_id = 7; DELETE FROM keyed")
     commit(app, "INSERT INTO keyed_2 VALUES (1, 8); UPDATE packed SET id = id + 10, tenant_id = 15 - tenant_id")
+    commit(app, "DELETE FROM parted")
+    commit(app, "INSERT INTO parted VALUES (1, 8)")
     app.execute("VACUUM FULL packed")
     left = {
         "keyed": "1:8 2:7",
+        "parted": "1:8 2:7",
         "logs": "1:7 1:8 2:8 2:8",
         "stock": "1:8 2:7",
         "hyper": "11:8 12:7",

@@ -7,9 +7,9 @@ checks foreign keys and deferrable constraints by triggers, too. So they are che
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.undo.sessions import readable
+from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
 from lakebase_operator.cli.verbs.undo.steps import Steps, equal, linear_joins
-from lakebase_operator.cli.verbs.undo.tables import ForeignKey, text_of
+from lakebase_operator.cli.verbs.undo.tables import FamilyKey, ForeignKey, descendants, text_of
 from lakebase_operator.postgres.psql import Session, literal
 from lakebase_operator.user_messages import CommandFailed
 
@@ -51,6 +51,33 @@ def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignK
         f"each skipped row causes a conflict in another table, in a chain of more than {_ROUNDS_MAX} rows: "
         "use `{recover --table TABLE --at MOMENT}` to get a copy of the earlier rows"
     )
+
+
+def note_twins(live: Session, plan: Sequence[Steps], past: Session) -> None:
+    """Notes the keys that several children had in the past, and so may have again. Call it before `mark_conflicts`.
+
+    That reads all children, so it is done only if a key is taken now. For a key that is taken later, the step has a conflict.
+    """
+    live.run('CREATE TEMP TABLE IF NOT EXISTS twins (family text, key text COLLATE "C")')
+    noted: set[str] = set()
+    for steps in plan:
+        if not (key := steps.family_key) or key.is_declared or (family := _family(steps, key)) in noted:
+            continue
+        with linear_joins(live):
+            if not live.holds(f"EXISTS (SELECT FROM {steps.name} s WHERE {_is_reused(plan, steps, key)})"):
+                continue
+        noted.add(family)
+        columns = key.unique.columns
+        children = past.texts(f"""
+            SELECT oid::regclass FROM pg_class c
+            WHERE oid IN ({descendants(steps.then.root)}) AND relkind = 'r' AND relpersistence = 'p'
+              AND ARRAY(SELECT quote_ident(attname) COLLATE "C" FROM pg_attribute WHERE attrelid = c.oid)
+                @> ARRAY[{", ".join(map(literal, columns))}]
+        """)
+        text = f'{text_of("t", columns)} COLLATE "C"'
+        if keys := " UNION ALL ".join(f"SELECT {text} AS key FROM ONLY {it} t" for it in children):
+            twins = f"SELECT {literal(family)}, key FROM ({keys}) AS keys GROUP BY key HAVING count(*) > 1"
+            copy_rows(past, twins, live, "pg_temp.twins")
 
 
 def mark_refused(live: Session, refusals: Sequence[Refusal]) -> None:
@@ -153,17 +180,27 @@ def _foreign_violations(steps: Steps, key: ForeignKey, pending: Sequence[Steps])
 def _reused_keys(plan: Sequence[Steps]) -> Iterator[_Rule]:
     """Yields the rules by which a row does not get a key back that is now in another child of its parent."""
     for steps in plan:
-        if not (key := steps.family_key) or not steps.touches(columns := key.unique.columns):
+        if not (key := steps.family_key) or not steps.touches(key.unique.columns):
             continue
-        same = equal("t", columns, key.unique.operators, "(s.old)", columns)
-        stays = _stays([it for it in plan if it.table.root == steps.table.root])
-        taken = f"EXISTS (SELECT FROM {key.root} t WHERE {same} {stays} {'OFFSET 0' * key.is_indexed})"
+        condition = _is_reused(plan, steps, key)
         if not key.is_declared:
-            is_spanning = f"NOT EXISTS (SELECT FROM {key.root} GROUP BY {', '.join(columns)} HAVING count(*) > 1)"
-            # CASE reads the whole table only if a key is taken, but would keep the planner from a hash join.
-            taken = f"CASE WHEN {taken} THEN {is_spanning} END" if key.is_indexed else f"{taken} AND {is_spanning}"
-        why = f"another row of {readable(key.root)} has its key"
-        yield steps, why, f"s.was IS NOT NULL AND {_changes(columns)} AND {taken}"
+            twin = f"family = {literal(_family(steps, key))} AND key = {text_of('(s.old)', key.unique.columns)}"
+            condition += f" AND NOT EXISTS (SELECT FROM pg_temp.twins WHERE {twin})"
+        yield steps, f"another row of {readable(key.root)} has its key", condition
+
+
+def _is_reused(plan: Sequence[Steps], steps: Steps, key: FamilyKey) -> str:
+    """The condition that the step `s` restores a key which another row of the family has and keeps."""
+    columns = key.unique.columns
+    same = equal("t", columns, key.unique.operators, "(s.old)", columns)
+    stays = _stays([it for it in plan if it.table.root == steps.table.root])
+    taken = f"EXISTS (SELECT FROM {key.root} t WHERE {same} {stays} {'OFFSET 0' * key.is_indexed})"
+    return f"s.was IS NOT NULL AND {_changes(columns)} AND {taken}"
+
+
+def _family(steps: Steps, key: FamilyKey) -> str:
+    """Names the rows of `twins` for a key at one moment."""
+    return f"{steps.stage} {steps.table.root} {' '.join(key.unique.columns)}"
 
 
 def _moves(plan: Sequence[Steps]) -> Iterator[_Rule]:

@@ -284,7 +284,9 @@ def _load(
                 conflicts.mark_moves_of_excepted(
                     live, steps, it.table.name, has_lost=it.has_lost, has_gained=it.has_gained
                 )
-        stages.append(Stage([it for it in mistake.plan if live.holds(f"EXISTS (TABLE {it.name})")], own))
+        if plan := [it for it in mistake.plan if live.holds(f"EXISTS (TABLE {it.name})")]:
+            conflicts.note_twins(live, plan, mistake.rows[plan[0]][0].session)
+        stages.append(Stage(plan, own))
         by = max(earlier, key=notes.index).by_transaction if earlier else None
         if not stages[-1].plan:
             remarks.append(_why_nothing(mistake, by))

@@ -102,7 +102,7 @@ class Unique:
 
 @dataclass(frozen=True)
 class FamilyKey:
-    """A key that is meant for a table and all its children by INHERITS, although no index spans them."""
+    """A key that is meant for a table and all its children or partitions, although no index spans them."""
 
     root: str
     unique: Unique
@@ -184,15 +184,22 @@ def read_family_key(session: Session, table: Table, uniques: Sequence[Unique]) -
     """Returns the key of the table's root, or else its own if the root has those columns. uniques: the table's."""
     if table.hypertable or table.is_hypertable:
         return None
-    has_children = f"oid = {table.root} AND relkind = 'r' AND relhassubclass"
+    # A foreign partition has no key, and the command's role has no user mapping for its server.
+    has_children = f"""oid = {table.root} AND relhassubclass AND NOT EXISTS (
+        SELECT FROM pg_partition_tree(oid) JOIN pg_foreign_table ON ftrelid = relid)"""
     if not (root := session.texts(f"SELECT oid::regclass FROM pg_class WHERE {has_children}")):
         return None
     declared = read_uniques(session, replace(table, oid=table.root))
+    if session.holds(f"EXISTS (SELECT FROM pg_class WHERE oid = {table.root} AND relkind = 'p')"):
+        # PostgreSQL itself guards the keys of a partitioned table, and with them every key that includes one.
+        uniques = [it for it in uniques if not any(set(it.columns) >= set(key.columns) for key in declared)]
+        declared = []
     columns = set(session.texts(f"SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = {table.root}"))
     if not (key := next((it for it in (*declared, *uniques) if it.is_key and columns >= set(it.columns)), None)):
         return None
     is_indexed = session.holds(f"""NOT EXISTS (
-        SELECT FROM ({descendants(table.root)}) AS child WHERE oid <> {table.root} AND NOT EXISTS (
+        SELECT FROM ({descendants(table.root)}) AS child JOIN pg_class USING (oid)
+        WHERE oid <> {table.root} AND relkind <> 'p' AND NOT EXISTS (
           SELECT FROM pg_index JOIN pg_attribute ON (attrelid, attnum) = (indrelid, indkey[0])
           WHERE indrelid = child.oid AND indisunique AND indisvalid AND indpred IS NULL
             AND quote_ident(attname) = {literal(key.columns[0])})
