@@ -56,6 +56,8 @@ class Agent:
     given_max_loss_ms: int = 0
     knows_max_loss: bool = True
     """False for an older engine."""
+    knows_least_end: bool = True
+    """False for an older engine, which ignores a grant's query, and keeps each grant on its disk."""
     fills_unlogged: bool = False
     """Whether the compute has unlogged rows whenever it is the primary."""
     stop_steps: int = 20
@@ -129,7 +131,8 @@ class Agent:
         if term < self.term or term <= self.floor:
             raise Refused("stale_term")
         if term > self.term:
-            self.term, self.attempt, self.predecessor_ended, self.least_end = term, 0, False, least_end
+            self.term, self.attempt, self.predecessor_ended = term, 0, False
+            self.least_end = least_end if self.knows_least_end else None
             if self.role is ComputeRole.PRIMARY:
                 self._drop("electing")
             self.state, self.end_of_log = "electing", None

@@ -165,6 +165,9 @@ def test_a_demotion_ends_the_primary_and_its_lease_at_once(shared: SharedCluster
         # The old primary refuses its old term, and the new one ignores a late demotion for it.
         refused = old.admin.call("POST", "/v1/grant", {"term": old.term, "writer": old.id})
         assert (refused.status, refused.body["error"]) == (409, "fenced")
+        for lsn, status in (("0/1A", 409), ("none", 400)):
+            path = f"/v1/grant?least_term=1&least_attempt=1&least_lsn={lsn}"
+            assert old.admin.call("POST", path, {"term": old.term, "writer": old.id}).status == status
         refused = replica.admin.call("POST", "/v1/demote", {"term": old.term})
         assert (refused.status, refused.body["error"]) == (409, "stale_term")
         # An election without a writer cannot disturb a term that has one.

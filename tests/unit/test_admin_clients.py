@@ -10,13 +10,15 @@ from asyncio.sslproto import SSLProtocol
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from pydantic import ValidationError
 
 from lakebase_operator.admin_clients import AdminClient, ComputeAgent, PageServer, Safekeeper
-from lakebase_operator.api.quantities import NO_LSN
+from lakebase_operator.api.quantities import NO_LSN, Lsn
 from lakebase_operator.plan.model import DemoteReply
+from lakebase_operator.plan.operations.failover.step_types import LogEnd
 from lakebase_operator.plan.reports import CallProblem, ShardRange, Standing, StorageTrouble, StoredShardMap
 from lakebase_operator.platform import CallFailed, admin_replies
 from lakebase_operator.platform.admin_access import Credentials
@@ -85,6 +87,18 @@ def test_demote_reply_without_a_commit_lsn_is_accepted(tmp_path: Path) -> None:
     body = b'{"ended": true, "commit_lsn": null}'
 
     assert answered(tmp_path, ComputeAgent, body, lambda agent: agent.demote(1)) == DemoteReply(NO_LSN)
+
+
+def test_grant_has_only_fields_that_older_agents_know(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: they refused the least end in the body, so no failover ended while a safekeeper was in doubt."""
+    monkeypatch.setattr(ComputeAgent, "_call", call := AsyncMock())
+    agent = ComputeAgent(ssl.create_default_context(), "127.0.0.1:1", NAME)
+
+    asyncio.run(agent.grant(4, "w", False, LogEnd(3, 2, Lsn(0x1A))))
+
+    _, path, _, body = call.call_args.args
+    assert body == {"term": 4, "writer": "w", "predecessor_ended": False}
+    assert path == "/v1/grant?least_term=3&least_attempt=2&least_lsn=0/1A"
 
 
 @pytest.mark.parametrize("member", [Safekeeper, PageServer])

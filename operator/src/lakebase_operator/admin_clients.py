@@ -289,10 +289,11 @@ class ComputeAgent(AdminClient):
 
     async def grant(self, term: int, writer: str, predecessor_ended: bool, least_end: LogEnd | None = None) -> None:
         """`POST /v1/grant`. Raises: CallFailed."""
-        body: dict[str, object] = {"term": term, "writer": writer, "predecessor_ended": predecessor_ended}
-        if least_end is not None:
-            body["least_end"] = {**asdict(least_end), "lsn": format_lsn(least_end.lsn)}
-        await self._call("POST", "/v1/grant", Reply, body)
+        path, body = "/v1/grant", {"term": term, "writer": writer, "predecessor_ended": predecessor_ended}
+        if end := least_end:
+            # Older agents ignore a query, but refuse an unknown field.
+            path += f"?least_term={end.term}&least_attempt={end.attempt}&least_lsn={format_lsn(end.lsn)}"
+        await self._call("POST", path, Reply, body)
 
     async def demote(self, term: int, *, cleanly: bool = False) -> DemoteReply:
         """`POST /v1/demote`; PostgreSQL and all its backends are gone when this returns. Raises: CallFailed."""

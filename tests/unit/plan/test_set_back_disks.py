@@ -77,6 +77,27 @@ def test_election_waits_for_the_log_of_the_others(keeps_grant: bool) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("hears_whole", [False, True])
+def test_older_agent_is_elected_and_a_short_log_is_admitted(hears_whole: bool) -> None:
+    """It takes the first majority that answers. The record must not say then that nothing was lost."""
+    world = serving(compute={"replicas": 0})
+    set_back_unseen(world, world.host, keeps_grant=True)
+    agent, before = world.agents[world.status.primary], world.status.failovers
+    agent.knows_least_end = False
+    world.rounds(60, ticks=4)
+    assert world.status.failovers == before
+    if not hears_whole:
+        world.members.links_cut = {(agent.name, WHOLE)}
+        world.rules.writers.forget_commits()
+
+    world.members.held.clear()
+    world.safekeepers[WHOLE].start(world.now)
+    world.until("done", lambda: world.status.failover is None)
+
+    assert world.status.failovers[0].acknowledged_commits_lost == (0 if hears_whole else None)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("was_granted", [False, True])
 def test_person_may_go_on_without_the_others_and_is_promised_nothing(was_granted: bool) -> None:
     """The third safekeeper may be gone for good, also after its answer to the fence."""

@@ -5,8 +5,8 @@ use std::{sync::Arc, thread};
 use admin::{ApiError, Unread};
 use axum::{
     Extension, Json, Router,
-    extract::{RawQuery, State},
-    http::StatusCode,
+    extract::{Query, RawQuery, State},
+    http::{StatusCode, Uri},
     response::{IntoResponse, Response},
     routing::{get, post, put},
 };
@@ -186,21 +186,21 @@ struct GrantBody {
     writer: String,
     #[serde(default)]
     predecessor_ended: bool,
-    least_end: Option<LogEndBody>,
 }
 
+/// In the query, which older agents ignore. They would refuse the whole grant for an unknown field of the body.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct LogEndBody {
-    term: u64,
-    attempt: u32,
-    lsn: String,
+struct LeastEnd {
+    least_term: u64,
+    least_attempt: u32,
+    least_lsn: String,
 }
 
-impl LogEndBody {
-    fn parse(&self) -> Result<LogEnd, ApiError> {
-        let lsn = self.lsn.parse().map_err(|e| ApiError::bad_request(format!("least_end.lsn: {e}")))?;
-        Ok(LogEnd { ballot: Ballot { term: Term(self.term), attempt: Attempt(self.attempt) }, lsn })
+impl LeastEnd {
+    fn parse(uri: &Uri) -> Result<LogEnd, ApiError> {
+        let Query(end) = Query::<Self>::try_from_uri(uri).map_err(|e| ApiError::bad_request(e.body_text()))?;
+        let lsn = end.least_lsn.parse().map_err(|e| ApiError::bad_request(format!("least_lsn: {e}")))?;
+        Ok(LogEnd { ballot: Ballot { term: Term(end.least_term), attempt: Attempt(end.least_attempt) }, lsn })
     }
 }
 
@@ -221,14 +221,14 @@ pub struct Demoted {
     commit_lsn: Option<String>,
 }
 
-async fn take_grant(State(shared): State<Shared>, body: Unread) -> Result<Response, ApiError> {
+async fn take_grant(State(shared): State<Shared>, uri: Uri, body: Unread) -> Result<Response, ApiError> {
     let body: GrantBody = body.authorized(Call::Grant, shared.log).await?;
     let writer = body.writer.parse().map_err(|e| ApiError::bad_request(format!("writer: {e}")))?;
     if body.term == 0 {
         return Err(ApiError::bad_request("term: must be above 0"));
     }
     let grant = Grant { term: Term(body.term), writer };
-    let least_end = body.least_end.as_ref().map(LogEndBody::parse).transpose()?;
+    let least_end = uri.query().map(|_| LeastEnd::parse(&uri)).transpose()?;
     let (reply, answer) = oneshot::channel();
     (shared.ask)(Request::Grant { grant, predecessor_ended: body.predecessor_ended, least_end, reply });
     match answer.await {

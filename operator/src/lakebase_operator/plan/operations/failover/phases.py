@@ -285,7 +285,7 @@ def _switch(draft: Draft, failover: FailoverState) -> None:
     milliseconds["detect"] = failover.detect_ms
     milliseconds["total"] = max(0, draft.observed.now_ms - failover.started_ms) + failover.detect_ms
     is_nothing_lost = parse_lsn(failover.end_of_log) >= parse_lsn(failover.highest_commit_lsn_seen)
-    is_nothing_lost &= not (failover.accept_lost_commits and in_doubt(draft))
+    is_nothing_lost &= not in_doubt(draft) or _has_fenced_end(draft, failover)
     finished = FailoverRecord(
         cause=failover.cause,
         signals=failover.signals,
@@ -313,6 +313,13 @@ def _switch(draft: Draft, failover: FailoverState) -> None:
         draft.event("Awake", text)
     else:
         draft.event("FailoverFinished", text)
+
+
+def _has_fenced_end(draft: Draft, failover: FailoverState) -> bool:
+    """Whether the target was elected with all WAL that the fence had found. Only an agent that knew `least_end` waits for it."""
+    report = draft.compute(failover.target)
+    elected = report.end_of_log if report else None
+    return not failover.accept_lost_commits and (elected or NO_LSN) >= parse_lsn(failover.end_of_log)
 
 
 def _close_read_write(draft: Draft, failover: FailoverState) -> None:
