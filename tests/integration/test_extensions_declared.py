@@ -8,6 +8,7 @@ import psycopg
 import pytest
 import yaml
 
+from lakebase_operator.platform.migration_poll import give_password
 from lakebase_testing.documents import TOP, blocks, commands
 from lakebase_testing.environment import IS_SOAK, environment
 from lakebase_testing.local import LocalBranch, LocalLakebase, superuser_dsn
@@ -168,11 +169,16 @@ def test_a_running_lakebase_gets_extensions_as_documented() -> None:
         assert 'database app: extension "pgvector" is not available (did you mean "vector"?); this' in said.stderr
         assert ", xml2" in said.stderr, "the list is cut off"
         with as_superuser(lakebase) as connection:
+            # Regression: pgaudit logged the statement that has the password of a migration's source.
+            connection.execute("alter database postgres set pgaudit.log = 'all'")
+            give_password(superuser_dsn(lakebase.directory, lakebase.status().primary), "moved", "s3cret")
+            connection.execute("alter database postgres reset pgaudit.log")
             connection.execute("create table audited (i int)")
             assert number(connection, "select count(*) from pg_stat_statements") > 0
             assert number(connection, "select count(*) from cron.job") == 0
         log = lakebase.directory.volume(lakebase.status().primary) / "data" / "postgres.log"
         wait_for("the audit record", lambda: "DDL,CREATE TABLE,TABLE,public.audited" in log.read_text())
+        assert "TO PROGRAM" not in log.read_text()
 
         # A module has no CREATE EXTENSION, and earthdistance requires cube.
         lakebase.change(databases=app_with("repmgr", "auto_explain", "earthdistance"))

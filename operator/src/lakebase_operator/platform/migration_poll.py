@@ -20,6 +20,7 @@ from lakebase_operator.platform import CallFailed
 from lakebase_operator.postgres.connection import SessionError, session
 from lakebase_operator.postgres.inspect.migrations import lacking_passwords, read_migrations
 from lakebase_operator.postgres.scram_verifiers import NoPassword
+from lakebase_operator.postgres.settings import UNAUDITED_SETTINGS
 from lakebase_operator.postgres.source_password import writing
 from lakebase_operator.tasks import Background
 
@@ -107,9 +108,10 @@ async def _give_passwords(where: str, identity: Identity, kept: SourcePassword) 
         for name in await run(_THREADS, lacking_passwords, where, identity):
             with suppress(NoPassword, OSError, ValueError):
                 if password := await kept(name):
-                    await run(_THREADS, _execute, where, writing(name, password))
+                    await run(_THREADS, give_password, where, name, password)
 
 
-def _execute(where: str, statement: str) -> None:
-    with session(where, "postgres") as connection:
-        connection.execute(statement.encode())
+def give_password(where: str, migration: str, password: str) -> None:
+    """Has the primary write the password to its file; blocks. Raises: SessionError."""
+    with session(where, "postgres", UNAUDITED_SETTINGS) as connection:
+        connection.execute(writing(migration, password).encode())

@@ -29,6 +29,9 @@ OPERATOR_SETTINGS: Mapping[str, str] = {
 }
 """For the operator's own statements, which wait only for a bounded time."""
 
+UNAUDITED_SETTINGS: Mapping[str, str] = {**OPERATOR_SETTINGS, "pgaudit.log": "none"}
+"""For the operator's statements that have a password in plain text."""
+
 USER_SQL_SETTINGS: Mapping[str, str] = {
     **ANY_SESSION,
     **{name: value for name, value in AS_SUPERUSER.items() if name != "event_triggers"},

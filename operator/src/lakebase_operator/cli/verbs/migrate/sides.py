@@ -10,7 +10,7 @@ from lakebase_operator.cli.verbs.migrate import dumps, record
 from lakebase_operator.cli.verbs.migrate.pause import Holder
 from lakebase_operator.cli.verbs.migrate.record import Migration, Step
 from lakebase_operator.postgres.psql import Database, Session, superuser_at
-from lakebase_operator.postgres.settings import OPERATOR_SETTINGS
+from lakebase_operator.postgres.settings import UNAUDITED_SETTINGS
 from lakebase_operator.postgres.shell import PrimaryShell
 from lakebase_operator.postgres.source_password import writing
 from lakebase_operator.user_messages import CommandFailed, names_text
@@ -20,7 +20,7 @@ _SOURCE_IS_OPEN = (Step.PREPARING, Step.COPYING, Step.FOLLOWING, Step.OPEN_BACK)
 
 def own_database(shell: PrimaryShell) -> Database:
     """Returns the lakebase's database `postgres`. Its sessions log no statements, some of which have passwords."""
-    return superuser_at(shell, "postgres", "the lakebase", {**OPERATOR_SETTINGS, "pgaudit.log": "none"})
+    return superuser_at(shell, "postgres", "the lakebase", UNAUDITED_SETTINGS)
 
 
 class Sides:
