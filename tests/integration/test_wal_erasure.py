@@ -60,8 +60,9 @@ def open_segment(primary: Writer) -> int:
 @pytest.mark.promise("WAL that the history has passed is on no disk and in no archive")
 def test_wal_of_a_dropped_table_is_erased(cluster: LocalCluster, primary: Writer) -> None:
     """Regression: the open segment stayed for ever, and so did recycled files of safekeepers and computes."""
-    # As the lakehouse's replica has them.
-    replica = cluster.start_replica({"wal_keep_size": "1GB", "lakebase.wal_keep_ms": "1"})
+    # As the lakehouse's replica has them. The time changes without a restart.
+    replica = cluster.start_replica({"wal_keep_size": "1GB", "lakebase.wal_keep_ms": "3600000"})
+    replica.config.write_text(replica.config.read_text().replace('"3600000"', '"1"'))
     places = [primary.pgdata / "pg_wal", replica.pgdata / "pg_wal", *(each.data for each in cluster.safekeepers)]
     with primary.connect() as connection:
         # The slot keeps the WAL beyond its closing, after which an idle PostgreSQL makes no checkpoint.

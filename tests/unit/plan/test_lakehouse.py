@@ -1,5 +1,6 @@
 """What the planner does for `spec.lakehouse`, and what it says of it."""
 
+import tomllib
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -53,6 +54,17 @@ def test_only_the_replica_restarts_for_a_new_shard_map(running: Observed) -> Non
     assert not started(running)
     assert changed["demo-lake"].revision != running.members["demo-lake"].revision
     assert "demo-lakehouse" not in changed
+
+
+def test_replica_gets_another_pace_without_a_restart(running: Observed) -> None:
+    """Regression: it restarted. Older agents refuse a file that has this setting among the reloadable ones."""
+    slower = demo(compute={"replicas": 1}, lakehouse={**LAKE, "every": "5m"})
+
+    changed = {it.manifest.name: it.manifest for it in plan(slower, running).steps if isinstance(it, EnsureMember)}
+
+    assert changed["demo-lake"].revision == running.members["demo-lake"].revision
+    postgres = tomllib.loads(changed["demo-lake"].files["compute.toml"])["postgres"]
+    assert postgres["parameters"]["lakebase.wal_keep_ms"] == "600000"
 
 
 @pytest.mark.parametrize(

@@ -55,6 +55,7 @@ def compute(
     schedulers: Sequence[str] = (),
     has_tls: bool | None = None,
     preloaded: Mapping[str, str] | None = None,
+    for_agent: Mapping[str, str] | None = None,
 ) -> Manifest:
     """Returns the manifest of a compute. It never names the primary: an agent is a replica or a spare until it has a term.
 
@@ -65,6 +66,7 @@ def compute(
     schedulers: the installed ones, which a seal also holds back if the manifest does not load them.
     has_tls: whether PostgreSQL offers TLS with its member's certificate, if not as the spec alone asks for.
     preloaded: the settings of declared extensions, if not those that the spec alone asks for.
+    for_agent: parameters that only the agent reads, and follows without a restart.
 
     The shard map, the safekeepers' addresses and the limits derived from the safekeepers' disks are not part of the revision,
     so changing them restarts nothing. Neither are the access rules and the reloadable settings, which PostgreSQL reads again.
@@ -104,6 +106,7 @@ def compute(
         parameters = {name: value for name, value in parameters.items() if name.lower() not in sealed} | sealed
     chosen = {name.lower() for name in parameters}
     derived = {name: value for name, value in settings(disk_size).items() if name not in chosen}
+    derived |= for_agent or {}
     if is_branch:
         derived |= settings_of_branch(disk_size, parameters)
     fixed = {name: value for name, value in parameters.items() if needs_restart(name)}

@@ -52,16 +52,17 @@ def lake_replica(
     name, postgres = naming.lake_replica(cluster.metadata.name), cluster.spec.postgres
     # After a restore the mirror may restart before the replica does, and must not take the old state for the new one.
     needed = _REPLICA_SETTINGS | {"cluster_name": identity.branch}
-    if cluster.spec.lakehouse is not None:
-        # An idle lakebase never exceeds `wal_keep_size`. The agent removes WAL after two rounds, but not within six hours.
-        needed["lakebase.wal_keep_ms"] = str(2 * cluster.spec.lakehouse.every)
+    # An idle lakebase never exceeds `wal_keep_size`. The agent removes WAL after two rounds, but not within six hours.
+    keep = {"lakebase.wal_keep_ms": str(2 * lake.every)} if (lake := cluster.spec.lakehouse) else None
     if cluster.spec.compute.wal_size is not None:
         needed["wal_keep_size"] = f"{min(1024, max(WAL_BYTES_MIN, cluster.spec.compute.wal_size) >> 22)}MB"
     kept = {key: value for key, value in postgres.parameters.items() if key.lower() not in needed}
     own = postgres.model_copy(update={"parameters": kept | needed, "metrics": None})
     declared = HostedBranch(cluster.metadata, cluster.spec.model_copy(update={"postgres": own}))
     grant = ComputeGrant(name=name, writer=identity.branch)
-    usual = compute(declared, identity, grant, safekeepers, shard_map, site, major=major, preloaded=preloaded)
+    usual = compute(
+        declared, identity, grant, safekeepers, shard_map, site, major=major, preloaded=preloaded, for_agent=keep
+    )
     files = {file: usual.files[file] for file in ("compute.toml", BUDGETS_FILE)} | lake_replica_access(cluster, site)
     revision = digest(usual.revision, str(shard_map.version))
     return replace(

@@ -1,7 +1,7 @@
 //! Follows the agent's configuration file, which the operator may write again while the agent runs.
 //!
 //! The agent follows the list of safekeepers, since they are replaced one by one, and the settings that PostgreSQL can change
-//! while it runs. All else applies from the agent's next start.
+//! while it runs. All else but the time for which a replica keeps WAL applies from the agent's next start.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use compute_postgres::{
 };
 use sha2::{Digest, Sha256};
 
-use super::{Agent, AttemptError};
+use super::{Agent, AttemptError, wal_closing::KEEP_MS};
 use crate::config::Config;
 
 /// Pause before settings are written again after a failure. Without it the next attempt would wait for a change of the file,
@@ -50,12 +50,12 @@ pub(super) struct FollowedSettings {
 }
 
 impl Agent {
-    /// Reads the configuration file, and takes over its safekeepers and reloadable settings. A file that cannot be read changes
-    /// nothing.
+    /// Reads the configuration file, and takes over its safekeepers, its reloadable settings and [`KEEP_MS`]. A file that cannot
+    /// be read changes nothing.
     pub(super) fn reread_configuration(&mut self) {
         let Some(file) = &self.settings.config.file else { return };
         match Config::load(file) {
-            Ok(found) => {
+            Ok(mut found) => {
                 let known = &mut self.settings.config;
                 if found.safekeepers != known.safekeepers {
                     let members: Vec<u32> = found.safekeepers.iter().map(|one| one.member.0).collect();
@@ -63,6 +63,7 @@ impl Agent {
                     known.safekeepers = found.safekeepers;
                 }
                 known.postgres.reloadable = found.postgres.reloadable;
+                known.postgres.parameters.extend(found.postgres.parameters.remove_entry(KEEP_MS));
                 self.publish_safekeepers();
             }
             // The file may be half written, or made for a newer program: the next check or the next start says more.

@@ -41,7 +41,7 @@ const BARE_RECORD_BYTES_MAX: u32 = 46;
 const STATEMENT_LIMIT: Duration = Duration::from_secs(60);
 
 /// A parameter of the lakehouse's replica, whose `wal_keep_size` no user has asked for: how long it needs WAL, in milliseconds.
-const KEEP_MS: &str = "lakebase.wal_keep_ms";
+pub(super) const KEEP_MS: &str = "lakebase.wal_keep_ms";
 
 /// An abort has a time like a commit, but is no change that a logical slot would have to confirm before an upgrade.
 const ABORT: &str = "begin; select pg_current_xact_id()::text; rollback";
