@@ -10,6 +10,7 @@ from control_plane.scenes import serving
 from control_plane.world import World
 from lakebase_operator.plan.branch.unlogged_rows import STOP_MS_MAX
 from lakebase_operator.plan.model import RequestKind
+from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max
 
 
 def with_rows(compute: Mapping[str, object] | None = None) -> tuple[World, Agent]:
@@ -89,12 +90,14 @@ def test_forced_failover_waits_for_no_stop() -> None:
 
 
 def test_no_sleep_begins_while_object_storage_is_away() -> None:
-    """The stop could not save the rows."""
+    """The stop could not save the rows. Regression: clients were sent to the proxy and back, again and again."""
     world, _ = with_rows(compute=SLEEPY)
     world.storage.is_away, world.host.sessions = True, ()
-    world.until("the wait", lambda: any("sleep waits for object" in line for line in world.status.waiting), ticks=20)
-    world.rounds(20, ticks=20)
-    assert world.status.primary
+    for _ in range(100):
+        world.rounds(1, ticks=20)
+        assert world.status.sleep is None
+    assert "object storage" in str(world.status.reason("UnloggedTables"))
+    assert activity_age_ms_max(world.cluster.spec, world.status) == 0, "the store's answer must meet a new report"
 
     world.storage.is_away = False
     world.fall_asleep()

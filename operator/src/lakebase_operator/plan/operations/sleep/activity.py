@@ -35,7 +35,8 @@ def activity_age_ms_max(spec: ClusterSpec, status: ClusterStatus) -> int | None:
         return None
     if status.restore is not None and status.restore.successor is not None:
         return _RESTORING_MS
-    if period is not None and is_before_sleep(status):
+    # Sleep begins only with a new report, and object storage's answer for the primary's stop soon expires.
+    if period is not None and (is_before_sleep(status) or status.awaits_store_for == status.primary):
         return 0
     if status.draining:
         return _DRAINING_MS

@@ -142,6 +142,9 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
     for name, proxy in sorted(draft.observed.proxies.items()):
         if proxy.report is not None and proxy.failures and not draft.site.local_proxy:
             yield Awake("NoDoor", f"{name} does not answer, so its clients cannot be held")
+    # Last, since it has the platform ask object storage.
+    if keeps_unlogged and (awaited := awaited_for_unlogged_rows(draft)):
+        yield Awake("UnloggedTables", f"sleep waits for {awaited}")
 
 
 def _reasons_to_wake(draft: Draft, log: Log, sleep: SleepState) -> Iterator[str]:
@@ -170,9 +173,6 @@ def _close(draft: Draft, log: Log, sleep: SleepState) -> None:
     is_reopened = sleep.phase is SleepPhase.CLOSED and not _is_closed(draft)
     if why_awake(draft, log) is not None or is_reopened or spent_ms > PHASE_MS_MAX:
         draft.grant(sleep=None)
-        return
-    if not draft.spec.compute.sleep_empties_unlogged_tables and (awaited := awaited_for_unlogged_rows(draft)):
-        draft.wait(f"sleep waits for {awaited}")
         return
     if sleep.phase is SleepPhase.CLOSING:
         if _is_closed(draft):
