@@ -52,6 +52,8 @@ is dropped.
 """
 ANNOTATION_UID = f"{API_GROUP}/uid"
 """On the authority's Secret: the Secret's own UID. A mismatch shows that the Secret was restored from a backup."""
+ANNOTATION_MADE_FROM = f"{API_GROUP}/made-from"
+"""On the authority's Secret: `Bootstrap.source` of the lakebase whose volumes may be retained with it."""
 ANNOTATION_GENERATED = f"{API_GROUP}/generated"
 """On a login's Secret: the operator created the Secret, so it is deleted with the lakebase. A user's Secret never gets this."""
 ANNOTATION_ISSUER = f"{API_GROUP}/issuer"

@@ -255,6 +255,17 @@ class Bootstrap(Model):
         declared = self.initdb or self.import_ or self.restore
         return (declared.database, declared.owner) if declared and declared.database and declared.owner else None
 
+    @property
+    def source(self) -> str:
+        """Names the initial data, by fields that cannot change afterwards. It is stored and compared, so keep its form."""
+        if (restore := self.restore) is not None:
+            chosen = {"from": restore.source, "of": restore.of, "at": restore.at, "number": restore.number}
+            return " ".join(("restore", *(f"{name} {value}" for name, value in chosen.items() if value)))
+        if self.import_ is None:
+            return "initdb"
+        claim = self.import_.source.volume_claim
+        return f"import from {f'{claim.claim_name}/{claim.path}' if claim else self.import_.source.path}"
+
     @model_validator(mode="after")
     def _one_source(self) -> Self:
         if self.initdb is not None and self.import_ is not None:

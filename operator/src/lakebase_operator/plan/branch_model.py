@@ -48,6 +48,8 @@ class DeclaredBranch:
     """The manifest names the UUID of a branch that object storage has already, so none is made."""
     mistake: str = ""
     """Why the manifest is refused, for people. Such a branch is neither made nor removed, and does not expire."""
+    is_lost: bool = False
+    """The status lists the branch, and its manifest is missing but may not have been deleted. It has a `mistake`, too."""
     uid: str = ""
     """The manifest's `metadata.uid`; empty if it is unknown."""
     refusal: str = ""

@@ -422,6 +422,8 @@ class Observed:
     """For a branch: the `zone` of each safekeeper, which is no member of its own."""
     identity_hint: str = ""
     """The cluster's UUID from a source that outlives the status (its certificate authority); empty if there is none."""
+    made_from: str = ""
+    """`Bootstrap.source` of the lakebase that `identity_hint` names; empty if it is unknown."""
     store: StoreAnswer = StoreAnswer.UNKNOWN
     description: ClusterDescription | None = None
     """With `store` FOUND: `cluster.json` of the stored identity, or of `identity_hint`."""

@@ -118,6 +118,8 @@ class DeclareRoles:
     """By `label`: the entries whose last attempt has failed, perhaps in an earlier form."""
     unconfirmed: frozenset[str] = frozenset()
     """Extensions whose libraries are not loaded, since they may be missing. If the primary has one, no entry is tried."""
+    replicas: tuple[str, ...] = ()
+    """The other computes that may have sessions, which `TenantLogins` ends, too."""
 
 
 @dataclass(frozen=True)

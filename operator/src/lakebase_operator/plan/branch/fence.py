@@ -23,12 +23,20 @@ def keep_fenced(draft: Draft, log: Log) -> None:
             return
         term = known_term(stored.term, log.term) + 1
         displace_request(draft, "the lakebase was fenced meanwhile")
+        if stored.sealed_by:
+            drop_replicas(draft)
         draft.grant(term=term, fenced_term=term, primary="", failover=None, unproven=(UNKNOWN_PREDECESSOR,))
         draft.event("Fenced", "the primary is locked out: no commit is acknowledged any more", warning=True)
         return
     fence_to_nobody(draft, log)
     if request := pending_request(draft, RequestKind.SWITCHOVER, RequestKind.FAILOVER):
         refuse(draft, request, "the lakebase is fenced: release it first")
+
+
+def drop_replicas(draft: Draft) -> None:
+    """Has the replicas replaced after a takeover. A closed Service keeps its connections, which would read frozen data."""
+    stored = draft.stored
+    draft.grant(computes=tuple(it for it in stored.computes if it.name == stored.primary or it.is_spare))
 
 
 def fence_to_nobody(draft: Draft, log: Log) -> None:

@@ -128,6 +128,15 @@ def _old_safekeepers_are_empty(draft: Draft, hint: str) -> bool:
 
 def _begin(draft: Draft, identity: Identity, *, adopted: bool, log_created: bool = False) -> None:
     """Grants the identity and the first members. For an adopted lakebase, later plans correct the members from the log."""
+    wanted, made_from = draft.spec.bootstrap, draft.observed.made_from
+    asks_for_data = (wanted.restore or wanted.import_) and draft.spec.standby is None
+    if adopted and asks_for_data and made_from not in ("", wanted.source):
+        draft.wait(
+            f"bootstrap: an earlier lakebase {draft.name} ({made_from}) has left its data: choose another name, or write "
+            f"its spec.bootstrap to use that data. To discard it, delete this lakebase, its volumes and Secret "
+            f"{authority(draft.name)}"
+        )
+        return
     ids = iter(draft.observed.fresh_ids[2:])
     known = _observed_computes(draft, identity.branch) if adopted else ()
     # A lost status must not close a restored lakebase to its clients. Without computes it has none, and starts sealed, since only

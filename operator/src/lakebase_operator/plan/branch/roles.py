@@ -6,6 +6,7 @@ pending: it holds nothing up, and is tried again while there is a primary.
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 
 from lakebase_operator.api.extension_images import brings
@@ -17,7 +18,7 @@ from lakebase_operator.plan.branch.lakehouse_report import mirror_report
 from lakebase_operator.plan.branch.tenants import refusal_of, remade_labels, tenant_entries, undecided_labels
 from lakebase_operator.plan.cluster.extensions import note_extensions, unconfirmed, wanted_preloads
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import is_leaving, is_primary
+from lakebase_operator.plan.core.computes import is_leaving, is_primary, is_replica
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
@@ -93,11 +94,11 @@ def keep_roles(draft: Draft, _log: Log) -> None:
         inherited = {label(it): mark for it in entries if (mark := _inheritance(draft, it, records.get(label(it))))}
         serial, failed = draft.status.ledger_serial, frozenset(it.entry for it in records.values() if it.failed_ms)
         asked = unconfirmed(draft) if draft.kind is Kind.MAIN else frozenset[str]()
-        draft.do(
-            DeclareRoles(
-                stored.primary, draft.identity, entries, versions, keeping, inherited, in_force, serial, failed, asked
-            )
+        step = DeclareRoles(
+            stored.primary, draft.identity, entries, versions, keeping, inherited, in_force, serial, failed, asked
         )
+        ends_logins = any(isinstance(it, TenantLogins) for it in entries)
+        draft.do(replace(step, replicas=_with_sessions(draft)) if ends_logins else step)
         # If the outcome is lost and the manifest is changed back, the old record must not pass for what PostgreSQL has.
         for entry in entries:
             if (name := label(entry)) in pending:
@@ -114,6 +115,20 @@ def keep_roles(draft: Draft, _log: Log) -> None:
                     failed_ms=records[name].failed_ms if name in records else 0,
                 )
     _note(draft, records)
+
+
+def _with_sessions(draft: Draft) -> tuple[str, ...]:
+    """The running computes that were replicas at their last report, or have not reported to this operator yet."""
+
+    def may_serve(name: str) -> bool:
+        member, last = draft.observed.members.get(name), draft.observed.computes.get(name)
+        is_running = member is not None and member.running
+        return is_running and (last is None or last.report is None or is_replica(last.report))
+
+    stored = draft.stored
+    return tuple(
+        it.name for it in stored.computes if it.name != stored.primary and not it.is_spare and may_serve(it.name)
+    )
 
 
 def pending_entries(draft: Draft) -> list[str]:

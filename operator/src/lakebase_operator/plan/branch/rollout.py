@@ -507,10 +507,10 @@ def _is_quorum_without(draft: Draft, log: Log, name: str) -> bool:
 
 
 def _remove_computes(draft: Draft) -> None:
-    """Removes the computes that the status does not list, once there is a primary and no change of the writer."""
+    """Removes the computes that the status does not list, once there is a primary or a seal, and no change of the writer."""
     stored = draft.stored
     granted = {grant.name for grant in stored.computes}
-    if stored.primary and not held_by(draft, Work.RESTART_MEMBER):
+    if (stored.primary or stored.sealed_by) and not held_by(draft, Work.RESTART_MEMBER):
         for name, member in sorted(draft.observed.members.items()):
             if member.role is Role.COMPUTE and name not in granted:
                 draft.do(RemoveMember(name, volume=True))

@@ -106,7 +106,11 @@ def _of_host(draft: Draft, declared: tuple[DeclaredBranch, ...]) -> Iterator[Bra
     claimed: set[str] = set()
     for branch in declared:
         entry = known.get((branch.name, branch.branch))
-        if branch.mistake:
+        if branch.is_lost:
+            if entry is not None and (entry := _lost_entry(entry, found)) is not None:
+                claimed.add(entry.branch)
+                yield entry
+        elif branch.mistake:
             # An unreadable manifest may have a wrong UUID, so it keeps whatever has its name.
             kept = [each for each in stored.branches if each.name == branch.name]
             claimed.update(each.branch for each in kept)
@@ -119,7 +123,7 @@ def _of_host(draft: Draft, declared: tuple[DeclaredBranch, ...]) -> Iterator[Bra
     for entry in stored.branches:
         if entry.state is BranchState.MADE and entry.uid in uids and entry.branch not in claimed:
             claimed.add(entry.branch)
-            yield entry.but(state=BranchState.UNCLAIMED, uid="", expires_ms=0)
+            yield _unclaimed(entry)
     if found is None:
         yield from (it for it in stored.branches if it.state is BranchState.UNCLAIMED and it.branch not in claimed)
         return
@@ -133,6 +137,20 @@ def _of_host(draft: Draft, declared: tuple[DeclaredBranch, ...]) -> Iterator[Bra
             state, parent_name = BranchState.UNCLAIMED, parent.name if parent else ""
             new = BranchEntry(name=listed.name, branch=listed.branch, state=state, parent=parent_name)
             yield _as_listed(entry or new, listed)
+
+
+def _lost_entry(entry: BranchEntry, found: BranchList | None) -> BranchEntry | None:
+    """The entry of a branch whose manifest is lost; None if it has no data. A status from a backup may be older than the list."""
+    if entry.state in ENDED:
+        return None
+    listed = found.get(entry.branch) if found is not None else None
+    if entry.state is BranchState.MADE or (listed is not None and listed.is_made):
+        return _unclaimed(entry)
+    return entry if found is None else None
+
+
+def _unclaimed(entry: BranchEntry) -> BranchEntry:
+    return entry.but(state=BranchState.UNCLAIMED, uid="", expires_ms=0, problem="", failed_call=None)
 
 
 def _within_limit(

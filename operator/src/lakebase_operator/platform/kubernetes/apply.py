@@ -117,8 +117,9 @@ class Applier:
             case DeclareDatabase():
                 return await self._declare(found, cluster, step)
             case DeclareRoles(member):
-                where = self._parts.superuser_at(member)
-                return await declare_entries(where, step, self._parts.role_secrets.read, self._parts.tenancy.passwords)
+                parts = self._parts
+                where, replicas = parts.superuser_at(member), {it: parts.superuser_at(it) for it in step.replicas}
+                return await declare_entries(where, step, parts.role_secrets.read, parts.tenancy.passwords, replicas)
             case CompareLogins():
                 return await compare_with_source(self._parts, cluster.spec, step)
             case PointEndpoints(wanted):

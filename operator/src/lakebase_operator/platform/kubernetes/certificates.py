@@ -102,6 +102,16 @@ class Authority:
         """Returns the UUID of the lakebase that the authority is for; empty where there is none yet."""
         return self._content.get("cluster", "").strip()
 
+    def made_from(self) -> str:
+        """Returns `Observed.made_from`."""
+        return annotations(self._secret(self._name) or {"metadata": {}}).get(naming.ANNOTATION_MADE_FROM, "")
+
+    async def note_made_from(self, source: str) -> None:
+        """Records `Bootstrap.source` in the authority's Secret, if that exists. Raises: ApiFailed."""
+        if self._content and self._secret(self._name) is not None and self.made_from() != source:
+            noted = {naming.ANNOTATION_MADE_FROM: source}
+            self._objects.put(await self._api.annotate("Secret", self._owner.namespace, self._name, noted))
+
     def requires_tls(self) -> bool:
         """Whether the lakebase and its branches reject clients without TLS."""
         return _REQUIRES_TLS in self._content

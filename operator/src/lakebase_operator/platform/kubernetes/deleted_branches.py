@@ -1,12 +1,13 @@
 """Asks the API server whether a Branch that the watch does not have was deleted on its own. Only then its data may go.
 
 Branches also vanish when their namespace or their CustomResourceDefinition is deleted, perhaps before their lakebase does. With
-`deletionPolicy: Retain` their data has to stay then.
+`deletionPolicy: Retain` their data has to stay then. So it has if the watch has not reported the deletion: a status from a
+backup may list Branches that were not restored, and a definition may have been replaced while no operator ran.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import branch_id
@@ -17,33 +18,48 @@ from lakebase_operator.tasks import Background
 _log = logging.getLogger("lakebase.operator")
 
 _INVALID = 422
+_NOT_ADMITTED = (403, 404, 405)
+"""The answers to a new Branch while its namespace or its definition is being deleted, or is gone."""
 _RETRY_SECONDS = 2.0
 
 
 class DeletedBranches(Background):
     """The proofs of deletion for the branches of one lakebase. Requests run in the background, so they delay no failover."""
 
-    def __init__(self, api: Api, lakebase: Owner, proven: Callable[[], None]) -> None:
-        """proven: called when `are_gone` has a new answer."""
+    def __init__(self, api: Api, lakebase: Owner, decided: Callable[[], None]) -> None:
+        """decided: called when `proven` has a new answer."""
         self._api = api
         self._lakebase = lakebase
-        self._proven = proven
+        self._decided = decided
+        self._unproven: dict[str, str] = {}
         self._gone: set[str] = set()
         self._doubt = ""
 
-    def are_gone(self, names: Mapping[str, str]) -> bool:
-        """Returns whether all these branches are proven to be deleted, and begins to ask if not. names: by the branch's UUID."""
-        self._gone &= names.keys()
-        unproven = {branch: name for branch, name in names.items() if branch not in self._gone}
-        if unproven and not self.is_busy:
-            self.spawn(self._ask(unproven))
-        return not unproven
+    def seen_to_go(self, names: Mapping[str, str]) -> None:
+        """Takes the Branches whose deletion the watch has just reported. names: by the branch's UUID."""
+        self._unproven |= names
+        # At once: the proof would also succeed with a definition that was installed again.
+        if not self.is_busy:
+            self.spawn(self._ask(names))
+
+    def proven(self, missing: Set[str]) -> Set[str] | None:
+        """Returns those of the missing branches that were deleted on their own; None while that is being asked."""
+        self._gone &= missing
+        self._unproven = {branch: name for branch, name in self._unproven.items() if branch in missing}
+        if self._unproven and not self.is_busy:
+            self.spawn(self._ask(dict(self._unproven)))
+        return None if self._unproven else self._gone
 
     async def _ask(self, names: Mapping[str, str]) -> None:
         try:
             doubt = await self._find_doubt(names)
         except ApiFailed as error:
             doubt = str(error)
+            if error.status in _NOT_ADMITTED:
+                _log.warning("the data of %s stays: %s", ", ".join(sorted(names.values())), doubt)
+                self._unproven.clear()
+                self._decided()
+                return
         if doubt and doubt != self._doubt:
             _log.warning("no branch is made or removed for now: %s", doubt)
         self._doubt = doubt
@@ -51,8 +67,8 @@ class DeletedBranches(Background):
             # The next observation after this pause asks again.
             await asyncio.sleep(_RETRY_SECONDS)
             return
-        self._gone |= names.keys()
-        self._proven()
+        self._gone |= {branch for branch in names if self._unproven.pop(branch, None)}
+        self._decided()
 
     async def _find_doubt(self, names: Mapping[str, str]) -> str:
         """Returns why the data of these Branches has to stay; empty if it may go. Raises: ApiFailed."""

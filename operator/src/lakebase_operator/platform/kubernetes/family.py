@@ -29,6 +29,7 @@ from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, Owner
 from lakebase_operator.resources.site import Role
 
 _STOPPING = "it is deleted, and its data is removed when its page servers have stopped"
+_LOST = "its Branch is missing, and was not seen to be deleted"
 
 
 @dataclass(frozen=True)
@@ -77,13 +78,18 @@ class Family:
             name = str(metadata(found)["name"])
             known = before.get(name)
             self._branches[name] = known if known is not None and known.version == version(found) else _read(found)
+        present = {it.declared.branch for it in self._branches.values()}
+        gone = {it.declared.branch: name for name, it in before.items() if it.declared.branch not in present}
+        # A new list after a failed watch does not show why a Branch is missing.
+        if gone and self._objects.has_branches(self._owner.namespace):
+            self._deleted.seen_to_go(gone)
         before_inputs, self._inputs = self._inputs, self._all_inputs()
         for name, inputs in self._inputs.items():
             if before_inputs.get(name) != inputs:
                 self.wake(name)
 
     def declared(self) -> tuple[DeclaredBranch, ...] | None:
-        """Returns `Observed.declared_branches`: None while Branches cannot be watched, or one has vanished without proof."""
+        """Returns `Observed.declared_branches`: None while Branches cannot be watched, or a deletion awaits its proof."""
         if not self._objects.has_branches(self._owner.namespace):
             return None
         found = [self._as_declared(branch) for _, branch in sorted(self._branches.items())]
@@ -93,13 +99,16 @@ class Family:
             for entry in self._entries()
             if entry.branch not in present and entry.state is not BranchState.UNCLAIMED
         }
-        if not self._deleted.are_gone({entry.branch: entry.name for entry in missing.values()}):
+        if (proven := self._deleted.proven(missing.keys())) is None:
             return None
+        lost = [it for it in missing.values() if it.branch not in proven]
+        deleted = [it for it in missing.values() if it.branch in proven]
         # A page server writes layers while it stops. Those that came after the removal would stay in object storage.
-        stopping = [it for it in missing.values() if it.name not in self._branches and self._has_page_server(it.name)]
+        stopping = [it for it in deleted if it.name not in self._branches and self._has_page_server(it.name)]
         return (
             *found,
             *(DeclaredBranch(it.name, it.branch, it.parent, exists=True, mistake=_STOPPING) for it in stopping),
+            *(DeclaredBranch(it.name, it.branch, it.parent, exists=True, mistake=_LOST, is_lost=True) for it in lost),
         )
 
     def host(self, declared: DeclaredBranch) -> Host:

@@ -134,11 +134,14 @@ class KubernetesPlatform:
             with contextlib.suppress(ApiFailed, TimeoutError):
                 async with asyncio.timeout(_LET_IN_SECONDS):
                     await self.parts.trials.clear(lambda role: self.parts.template(cluster.spec, role))
+                    if host is None and observed.status.identity is not None:
+                        await self.parts.authority.note_made_from(cluster.spec.bootstrap.source)
         self.parts.for_branches.keep_only(observed.members)
         roles = (member.role for member in observed.members.values())
         return replace(
             observed,
             fleet=fleet,
+            made_from=self.parts.authority.made_from() if host is None else "",
             mistake=declared.mistake,
             refused_generation=declared.refused_generation,
             accepted_spec=declared.accepted_spec,

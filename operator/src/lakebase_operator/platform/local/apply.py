@@ -91,7 +91,8 @@ class Applier:
                 return await self._declare(cluster, step)
             case DeclareRoles(member):
                 where, of_tenants = self._site.superuser_at(member), self._site.databases.passwords
-                return await declare_entries(where, step, self._site.role_passwords.read, of_tenants)
+                replicas = {name: self._site.superuser_at(name) for name in step.replicas}
+                return await declare_entries(where, step, self._site.role_passwords.read, of_tenants, replicas)
             case CompareLogins():
                 return await compare_with_source(self._site, cluster.spec, step)
             case PointEndpoints(endpoints):

@@ -51,11 +51,16 @@ _THREADS = ThreadPoolExecutor(_LAKEBASES_MAX, thread_name_prefix="roles")
 
 
 async def declare_entries(
-    where: str, step: DeclareRoles, read: ReadPassword, of_tenants: Mapping[str, str] | None = None
+    where: str,
+    step: DeclareRoles,
+    read: ReadPassword,
+    of_tenants: Mapping[str, str] | None = None,
+    replicas: Mapping[str, str] | None = None,
 ) -> RolesReply:
     """Applies all entries, and answers with the first problem of each.
 
     where: libpq's connection string of a superuser, without the database. of_tenants: the passwords of Databases, by `label`.
+    replicas: like `where`, for each of `step.replicas` by its name.
 
     Raises: DeclarationFailed if the server takes no connection, or is no primary.
     """
@@ -68,7 +73,8 @@ async def declare_entries(
         except NoPassword as error:
             # The rest of the entry still applies: `login: false` must not depend on a Secret.
             unread[label(entry)] = str(error)
-    declare = partial(_declare, make_conninfo(where, target_session_attrs="primary"), step, passwords, of_tenants or {})
+    primary = make_conninfo(where, target_session_attrs="primary")
+    declare = partial(_declare, primary, step, passwords, of_tenants or {}, replicas or {})
     try:
         reply = await asyncio.get_running_loop().run_in_executor(_THREADS, declare)
     except psycopg.Error as error:
@@ -77,7 +83,11 @@ async def declare_entries(
 
 
 def _declare(
-    where: str, step: DeclareRoles, passwords: Mapping[str, str | None], of_tenants: Mapping[str, str]
+    where: str,
+    step: DeclareRoles,
+    passwords: Mapping[str, str | None],
+    of_tenants: Mapping[str, str],
+    replicas: Mapping[str, str],
 ) -> RolesReply:
     """Blocks. Raises: DeclarationFailed, psycopg.Error."""
     with _connect(where) as connection:
@@ -92,7 +102,7 @@ def _declare(
     whole = [entry for entry in entries if treatments[label(entry)] is Treatment.ALL]
     changes = chain(
         _changes(where, whole, passwords, _restrained_changes(where, entries, treatments, passwords)),
-        _tenant_changes(step, treatments, of_tenants),
+        _tenant_changes(step, treatments, of_tenants, replicas),
     )
     errors = _apply(where, changes)
     for entry in step.entries:
@@ -212,13 +222,13 @@ def _restrained_changes(
 
 
 def _tenant_changes(
-    step: DeclareRoles, treatments: Mapping[str, Treatment], passwords: Mapping[str, str]
+    step: DeclareRoles, treatments: Mapping[str, Treatment], passwords: Mapping[str, str], replicas: Mapping[str, str]
 ) -> Iterator[tuple[Entry, _Change]]:
     """These come last, so that the manifest gets a name first."""
     for entry in step.entries:
         name = label(entry)
         if isinstance(entry, TenantLogins):
-            yield entry, partial(tenant_databases.end_other_logins, entry)
+            yield entry, partial(tenant_databases.end_other_logins, entry, replicas)
         elif isinstance(entry, Tenant) and (inherited := step.inherited.get(name)) is not Inheritance.DONE:
             ensure = partial(tenant_databases.ensure_tenant, entry, passwords.get(name))
             keeps_limit = treatments[name] not in (Treatment.ALL, Treatment.NO_DROPS)

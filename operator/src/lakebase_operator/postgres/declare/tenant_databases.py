@@ -6,12 +6,15 @@ into branches, backups and standbys. The database belongs to the resource if tha
 
 import json
 import logging
+import time
+from collections.abc import Mapping
 
 import psycopg
 from psycopg.sql import SQL, Identifier
 
+from lakebase_operator.api.pooler import LOOKUP_DATABASE
 from lakebase_operator.plan.roles_model import LIMIT_REACHED, NAME_TAKEN, Tenant, TenantLogins
-from lakebase_operator.postgres.connection import Connection
+from lakebase_operator.postgres.connection import Connection, session
 from lakebase_operator.postgres.scram_verifiers import set_password
 
 _log = logging.getLogger("lakebase.operator")
@@ -40,7 +43,9 @@ _UNCLAIMED = """
 SELECT option_value FROM pg_roles, pg_options_to_table(rolconfig)
 WHERE rolname = session_user AND option_name = 'lakebase.unclaimed_tenants'
 """
-_END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = %s"
+_END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = ANY(%s)"
+_CAN_LOG_IN = "SELECT rolname FROM pg_authid WHERE rolname = ANY(%s) AND rolcanlogin ORDER BY 1"
+_REPLAY_SECONDS, _POLL_SECONDS = 2.0, 0.05
 # A tenant can lock its own role, with ALTER ROLE in an open transaction. The other tenants wait for that long.
 _SHORT_WAIT = "SET LOCAL lock_timeout = '2s'"
 # PostgreSQL has no privilege that denies, and revoking CONNECT from PUBLIC everywhere would lock out the lakebase's own users and
@@ -108,30 +113,48 @@ def keep_unclaimed_logins(connection: Connection) -> None:
         _note_unclaimed(connection, set(holders))
 
 
-def end_other_logins(logins: TenantLogins, connection: Connection) -> None:
-    """Takes login, password and sessions from each tenant's role that is not listed. Tries all before it raises."""
+def end_other_logins(logins: TenantLogins, replicas: Mapping[str, str], connection: Connection) -> None:
+    """Takes login, password and sessions from each tenant's role that is not listed. Tries all before it raises.
+
+    replicas: libpq's connection string of a superuser at each replica, by its name.
+    """
     failed: list[str] = []
     active = """
         SELECT rolname FROM pg_authid
         WHERE rolcanlogin OR rolpassword IS NOT NULL OR oid IN (SELECT usesysid FROM pg_stat_activity)
     """
-    names = {name for (name,) in connection.execute(active)} - _unclaimed(connection)
-    for name, holder in holders_of_roles(connection).items():
-        if name not in names or (name, holder) in logins.kept:
-            continue
+    names, unclaimed = {name for (name,) in connection.execute(active)}, _unclaimed(connection)
+    holders = holders_of_roles(connection).items()
+    former = [name for name, holder in holders if name not in unclaimed and (name, holder) not in logins.kept]
+    for name in (it for it in former if it in names):
         try:
             # The sessions end first, too, because one of them may hold a lock on the role.
-            connection.execute(_END_SESSIONS, [name])
+            connection.execute(_END_SESSIONS, [[name]])
             with connection.transaction():
                 connection.execute(_SHORT_WAIT)
                 connection.execute(SQL("ALTER ROLE {} NOLOGIN PASSWORD NULL").format(Identifier(name)))
-            connection.execute(_END_SESSIONS, [name])
+            connection.execute(_END_SESSIONS, [[name]])
         except psycopg.Error as error:
             if connection.broken:
                 raise
             failed.append(f"{name} can still log in: {error.diag.message_primary}")
+    for replica, where in replicas.items() if former else ():
+        try:
+            failed += (f"{name} can still log in on {replica}, which lags" for name in _end_on_replica(where, former))
+        except psycopg.Error as error:
+            failed.append(f"sessions on {replica} may go on: {error.diag.message_primary or 'it does not answer'}")
     if failed:
         raise psycopg.Error("; ".join(failed))
+
+
+def _end_on_replica(where: str, names: list[str]) -> list[str]:
+    """Ends these roles' sessions, after a short wait for the replay. Returns the roles that could still open new ones."""
+    deadline = time.monotonic() + _REPLAY_SECONDS
+    with session(where, LOOKUP_DATABASE) as connection:
+        while (admitted := connection.execute(_CAN_LOG_IN, [names]).fetchall()) and time.monotonic() < deadline:
+            time.sleep(_POLL_SECONDS)
+        connection.execute(_END_SESSIONS, [names])
+    return [str(name) for (name,) in admitted]
 
 
 def set_verifier_unless_locked(connection: Connection, role: str, verifier: str | None) -> None:

@@ -10,6 +10,7 @@ from itertools import pairwise
 from lakebase_operator.api.cluster import Declared, LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus, Refusal
 from lakebase_operator.api.stream import HandoverPhase, StreamStatus, sealed_text
+from lakebase_operator.plan.branch.fence import drop_replicas
 from lakebase_operator.plan.core.computes import lacks_reported_commit
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
@@ -49,6 +50,9 @@ def notice_seal(draft: Draft, _log: Log) -> None:
         sealed = StreamStatus(url=url, sealed_by=report.sealed_by, max_loss_ms=report.max_loss_ms)
         has_ended = stored.handover is not None and stored.handover.phase is HandoverPhase.ENDED
         draft.grant(stream=sealed.but(cancelled=report.handover, has_handed_over=has_ended))
+        if stored.is_fenced:
+            # Otherwise the fence does this, together with ending any change of the writer.
+            drop_replicas(draft)
         draft.event(
             "StreamSealed", sealed_text(draft.command, report.sealed_by, has_handed_over=has_ended), warning=True
         )
