@@ -48,8 +48,8 @@ impl Erasure {
         let is_lost = |layer: &LayerDescription| facts.lost.contains(&layer.id);
         let mut is_blocked = false;
         let bands = map.layers().filter(|layer| layer.kind == LayerKind::Delta && layer.level > 0 && is_due(layer));
-        for band in bands.filter(|band| facts.has_values_by(band, self.through)) {
-            match upper_part(map, band, facts) {
+        for band in bands.filter(|band| band.lsns.after < map.horizon()) {
+            match upper_part(map, band) {
                 Some(_) if is_lost(band) => is_blocked = true,
                 Some(task) => return ErasureStep::Compact(Choice::Merge(task)),
                 None => {}
@@ -125,14 +125,14 @@ fn is_spare(map: &LayerMap, image: &LayerDescription) -> bool {
     bytes < image.file_bytes / SPARE_FRACTION && values < image.values / SPARE_FRACTION
 }
 
-/// The merge that writes `band` again without the values that images hide from all reads; `None` if it has no such values.
-fn upper_part(map: &LayerMap, band: &LayerDescription, facts: &LayerFacts) -> Option<MergeTask> {
+/// The merge that writes `band` again without the positions that images hide from all reads; `None` if it has none.
+fn upper_part(map: &LayerMap, band: &LayerDescription) -> Option<MergeTask> {
     let keys = band.keys.intersection(&map.keys());
     let base = |partition: &Partition| partition.image_at(map.horizon()).map_or(Lsn::INVALID, |(lsn, _)| lsn);
     let after = map.partitions_in(keys).map(base).min()?;
     let lsns = LsnRange { after, ..band.lsns };
     // The band has its images already.
     let limits = Limits { chain_max: u32::MAX, ..Limits::DEFAULT };
-    (facts.has_values_by(band, after) && after < lsns.through)
+    (band.lsns.after < after && after < lsns.through)
         .then(|| MergeTask::uncut(Vec::from([*band]), band.level, keys, lsns, &limits))
 }
