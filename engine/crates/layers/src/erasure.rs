@@ -17,7 +17,8 @@ use crate::{
     map::{Edit, LayerMap, Partition},
 };
 
-/// An image above the horizon is spare if the delta layers beneath it have less than this fraction of its bytes and of its values.
+/// An image above the horizon is spare if the changes since the image at the horizon have less than this fraction of its bytes
+/// and of its values.
 const SPARE_FRACTION: u64 = 8;
 
 /// What is to be erased.
@@ -80,8 +81,44 @@ impl Erasure {
             return ErasureStep::Blocked;
         }
         // The history never passes the newest commit, so an idle shard would keep such a second copy of its pages for good.
-        let spare = map.layers().find(|layer| is_due(layer) && facts.lost.is_empty() && is_spare(map, layer));
+        let spare =
+            map.layers().find(|layer| is_due(layer) && facts.lost.is_empty() && self.is_spare(map, layer, limits));
         spare.map_or(ErasureStep::Done, |image| ErasureStep::Remove(Edit::replace(&[*image], Vec::new(), &[])))
+    }
+
+    /// Whether `image` is the next one above the horizon, and so little has changed since the images at the horizon that ordinary
+    /// compaction will not write it again. Those must be of this erasure: an older one may be damaged without anybody knowing.
+    fn is_spare(&self, map: &LayerMap, image: &LayerDescription, limits: &Limits) -> bool {
+        let is_next = |partition: &Partition| {
+            partition.images.range(map.horizon().advance(1)..).next().is_some_and(|(_, next)| *next == image.piece())
+        };
+        let is_enough = |base: &LayerDescription| {
+            let above = (Bound::Excluded(base.lsns.through), Bound::Unbounded);
+            let mut changes = BTreeSet::new();
+            for partition in map.partitions_in(base.keys.intersection(&map.keys())) {
+                let (mut end, mut bands) = (base.lsns.through, 0);
+                for delta in partition.deltas.range(above).filter_map(|(_, (_, piece))| map.piece(*piece)) {
+                    bands += u32::from(delta.level > 0);
+                    if delta.lsns.after > end || bands > limits.bands_max {
+                        return false;
+                    }
+                    end = delta.lsns.through;
+                    changes.extend((delta.values > 0).then_some((delta.piece(), delta.file_bytes, delta.values)));
+                }
+                if end < image.lsns.through {
+                    return false;
+                }
+            }
+            let (bytes, values) =
+                changes.iter().fold((0, 0), |sum, (_, bytes, values)| (sum.0 + bytes, sum.1 + values));
+            base.lsns.through >= self.through
+                && bytes < base.file_bytes / SPARE_FRACTION
+                && values < base.values / SPARE_FRACTION
+        };
+        map.partitions_in(image.keys.intersection(&map.keys())).all(|partition| {
+            let base = || partition.image_at(map.horizon()).and_then(|(_, piece)| map.piece(piece));
+            is_next(partition) && base().is_some_and(is_enough)
+        })
     }
 }
 
@@ -103,26 +140,6 @@ fn bases(map: &LayerMap) -> Vec<(KeyRange, &LayerDescription)> {
         }
     }
     bases
-}
-
-/// Whether `image` lies above the horizon, and few changes lead to it from the images at the horizon.
-fn is_spare(map: &LayerMap, image: &LayerDescription) -> bool {
-    if image.kind != LayerKind::Image || image.lsns.through <= map.horizon() {
-        return false;
-    }
-    let mut between = BTreeSet::new();
-    for partition in map.partitions_in(image.keys.intersection(&map.keys())) {
-        let Some((mut lsn, _)) = partition.image_at(map.horizon()) else { return false };
-        while lsn < image.lsns.through {
-            let Some((lsns, piece)) = partition.delta_at(lsn.advance(1)) else { return false };
-            between.insert(piece);
-            lsn = lsns.through;
-        }
-    }
-    let changes = between.into_iter().filter_map(|piece| map.piece(piece)).filter(|delta| delta.values > 0);
-    let (bytes, values) =
-        changes.fold((0, 0), |(bytes, values), delta| (bytes + delta.file_bytes, values + delta.values));
-    bytes < image.file_bytes / SPARE_FRACTION && values < image.values / SPARE_FRACTION
 }
 
 /// The merge that writes `band` again without the positions that images hide from all reads; `None` if it has none.

@@ -65,6 +65,8 @@ fn holds_items(page: &Page, free: &Range<usize>) -> bool {
 fn is_emptied(page: &Page, lower: usize) -> bool {
     let (flags, last) = (half(page, PAGE_BYTES - 4), half(page, PAGE_BYTES - 2));
     match (PAGE_BYTES - half(page, SPECIAL), last) {
+        // Columnar tables have raw data in place of line pointers.
+        (0, _) if lines(page).any(|line| !item(line).is_empty()) => false,
         (0, _) => half(page, FLAGS) & WAS_VACUUMED != 0 || lines(page).any(|line| line == DEAD_LINE),
         // A B-tree's page that is deleted, or its last leaf: others have a high key. No page of RUM has block 0 as its sibling.
         (16, ..=0xFF7F) if flags & 0x104 == 0x104 => lower == LINES + 8,
@@ -129,7 +131,7 @@ mod tests {
     #[test]
     fn only_unused_bytes_of_pages_with_items_are_erased() {
         let btree = |next, flags| [0, 0, next, next, 0, 0, flags, 0];
-        let cases: [(&str, Page, Ranges<'_>); 13] = [
+        let cases: [(&str, Page, Ranges<'_>); 14] = [
             ("rows", page(0, &[line(8160, 29), DEAD_LINE], 8160, &[]), &[(32, 8160), (8189, 8192)]),
             ("pruned", page(0, &[DEAD_LINE], 8192, &[]), &[(28, 8192)]),
             ("vacuumed", page(4, &[], 8192, &[]), &[(24, 8192)]),
@@ -138,6 +140,11 @@ mod tests {
             ("deleted leaf", page(0, &[7, 0], 8176, &btree(9, 0x105)), &[(32, 8176)]),
             ("hash bucket", page(0, &[], 8176, &[0, 0, 0, 0, 0, 0, 2, 0xFF80]), &[(24, 8176)]),
             ("hash metapage", page(0, &[], 8176, &[0, 0, 0, 0, 0, 0, 8, 0xFF80]), &[]),
+            (
+                "columnar data",
+                page(0, &[DEAD_LINE, line(32, 29), 0, 0, 0, 0, 0, 24 << 16, 0, u32::MAX], 8192, &[]),
+                &[],
+            ),
             ("map", page(0, &[], 8192, &[]), &[]),
             ("BRIN's range map", page(0, &[], 8184, &[0, 0, 0, 0xF092]), &[]),
             ("RUM's data", page(0, &[], 8176, &btree(0xFFFF, 3)), &[]),

@@ -21,6 +21,8 @@ impl Proposer {
     }
 
     pub(super) fn begin_attempt(&mut self, now: Instant) {
+        // The new ballot is not decided, but what the former one has committed stays committed.
+        self.least_end = self.least_end();
         self.next_attempt_at = None;
         let attempt = Attempt(self.attempt_seen.0.saturating_add(1));
         self.attempt_seen = attempt;

@@ -557,6 +557,10 @@ fn next_run_elects_no_log_without_the_commits_of_the_last() {
         last.handle_message(MemberId(member), appended(2, 64), ms(2));
     }
     assert_eq!(at(64), last.commit_lsn());
+    // The run ends within a further election.
+    (1..=3).for_each(|member| last.handle_disconnected(MemberId(member), ms(3)));
+    last.handle_timeout(ms(5000));
+    (1..=2).for_each(|member| last.handle_connected(MemberId(member), &status(member, ballot(7, 1), WRITER), ms(5000)));
     let mut proposer = Proposer::new(GRANT, RUN, configuration()).reaching(last.least_end());
     let (b1, b7, next) = (ballot(1, 1), ballot(7, 1), ballot(7, 2));
     for member in 1..=3 {

@@ -12,7 +12,11 @@ use crate::{
 /// Erases up to the horizon, and looks at every value of every file, also at those that belong to other shards and branches.
 pub fn erase_and_check(shard: &mut Shard, model: &Model) {
     let through = shard.map.horizon();
-    assert!((0..1000).any(|_| !shard.erase()), "erasure does not come to an end");
+    let mut has_ended = || {
+        compact_all(shard);
+        !shard.erase()
+    };
+    assert!((0..1000).any(|_| has_ended()), "erasure and compaction undo each other");
     for (id, index) in &shard.indexes.0 {
         let layer = shard.map.layer(*id).unwrap();
         for (key, values) in index.keys_from(Key::MIN) {
@@ -116,4 +120,30 @@ fn lost_layer_blocks_erasure_and_inherited_layers_are_no_reason_for_a_branch() {
     );
     assert_eq!(ErasureStep::Done, step(false, &of_branch));
     assert!(matches!(step(true, &of_branch), ErasureStep::Compact(_)));
+}
+
+/// Regression: erasure removed an image that compaction needed for its five bands, and compaction wrote it again, without end.
+#[test]
+fn image_above_many_small_bands_stays() {
+    let mut shards = Shards::new();
+    shards.shards[0].layer_bytes_target = 1 << 20;
+    for number in 0..400u32 {
+        let value = (0..200).map(|at| ((at + 200 * number).wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+        shards.take(Step::Put { key: number, kind: ValueKind::Image, value, lsn_step: 1 }, 0);
+    }
+    let loaded = shards.lsn;
+    // Bands for all keys, which cannot be merged above the smaller tiles that erasure writes.
+    for _ in 0..=LIMITS.bands_max {
+        shards.take(record(0), 0);
+        shards.take(Step::Freeze, 0);
+        shards.shards[0].compact(&Limits { level0_max: 0, bands_max: 9, ..LIMITS });
+    }
+    let shard = &mut shards.shards[0];
+    shard.layer_bytes_target = 30_000;
+    shard.collect(loaded);
+    while shard.erase() {}
+
+    erase_and_check(shard, &shards.model);
+
+    assert!(images(shard).contains(&shards.lsn));
 }
