@@ -75,7 +75,15 @@ pub fn raised_for_prepared(
     written: &ServerSettings,
     configured: Configured<'_>,
 ) -> BTreeMap<String, i32> {
-    if count == 0 { BTreeMap::new() } else { raised(std::slice::from_ref(written), configured) }
+    if count == 0 {
+        return BTreeMap::new();
+    }
+    let mut needed = *written;
+    // A copy starts without workers, so that no scheduler runs in it. Further connections make as much room for locks.
+    if configured.value("max_worker_processes") == Some("0") {
+        needed.max_connections += std::mem::take(&mut needed.max_worker_processes);
+    }
+    raised(&[needed], configured)
 }
 
 /// The settings that must be raised for a writer that starts with `count` logical slots. PostgreSQL would not start
@@ -189,6 +197,15 @@ mod tests {
         assert_eq!(BTreeMap::new(), of(0));
         let expected = [("max_locks_per_transaction", 1024), ("max_prepared_transactions", 3)];
         assert_eq!(BTreeMap::from(expected.map(|(name, value)| (name.to_owned(), value))), of(1));
+    }
+
+    /// Regression: pglogical's workers ran in a new branch that had a prepared transaction.
+    #[test]
+    fn writer_without_workers_gets_none_for_its_prepared_transactions() {
+        let user = BTreeMap::from([("max_worker_processes".to_owned(), "0".to_owned())]);
+        let written = written(100, 64);
+        let raised = raised_for_prepared(1, &written, Configured { user: &user, files: &[] });
+        assert_eq!(BTreeMap::from([("max_connections".to_owned(), 108)]), raised);
     }
 
     /// Regression: `max_connections` was lowered from 200 to 50, but every server kept 200 for good: each checkpoint had the
