@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import pytest
 from aiohttp import web
+
 from lakebase_operator.api.branch_status import BranchEntry, BranchState
 from lakebase_operator.api.status import ClusterStatus, Identity, SafekeeperGrant
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
@@ -21,25 +22,17 @@ from lakebase_testing.operator_family import (
 from lakebase_testing.operator_scene import LONG_AGO, SHOP
 
 INVALID = {"code": 422, "reason": "Invalid", "message": "spec: Required value"}
-TERMINATING = {
-    "code": 403,
-    "reason": "Forbidden",
-    "message": "namespace shop is being terminated",
-}
+TERMINATING = {"code": 403, "reason": "Forbidden", "message": "namespace shop is being terminated"}
 STATUS = ClusterStatus(identity=Identity(cluster="c", branch="main"))
 
 
 def listing(*names: str, state: BranchState = BranchState.MADE) -> ClusterStatus:
     """The lakebase's status with an entry for each of these Branches."""
-    entries = tuple(
-        BranchEntry(name=name, branch=uid_of(name), state=state) for name in names
-    )
+    entries = tuple(BranchEntry(name=name, branch=uid_of(name), state=state) for name in names)
     return STATUS.model_copy(update={"branches": entries})
 
 
-def with_lakebase(
-    status: ClusterStatus, store: ApiInMemory | None = None
-) -> ApiInMemory:
+def with_lakebase(status: ClusterStatus, store: ApiInMemory | None = None) -> ApiInMemory:
     """An API server with `demo`, which refuses a Branch without a spec as the real one does."""
     store = store or ApiInMemory()
     store.refused, store.refusal = BRANCHES, INVALID
@@ -50,24 +43,18 @@ def with_lakebase(
 def declared(found: FamilyScene) -> dict[str, str] | None:
     """The mistake of each declared branch, by name."""
     branches = found.family.declared()
-    return (
-        None
-        if branches is None
-        else {branch.name: branch.mistake for branch in branches}
-    )
+    return None if branches is None else {branch.name: branch.mistake for branch in branches}
 
 
 async def until(condition: Callable[[], object]) -> None:
     """Returns when the condition holds. Raises: TimeoutError."""
     async with asyncio.timeout(10):
-        while not condition():  # The conditions have no events.
+        while not condition():  # noqa: ASYNC110  # The conditions have no events.
             await asyncio.sleep(0.01)
 
 
 @pytest.mark.parametrize("code", [403, 404])
-def test_without_the_definition_or_the_right_branches_are_unknown_until_they_can_be_listed(
-    code: int,
-) -> None:
+def test_without_the_definition_or_the_right_branches_are_unknown_until_they_can_be_listed(code: int) -> None:
     """An upgrade may bring the operator before the rest. Its lakebases are managed meanwhile."""
 
     class Older(ApiInMemory):
@@ -102,9 +89,7 @@ def test_a_branch_that_was_not_seen_to_go_is_lost() -> None:
     async def whole() -> None:
         async with family_scene(with_lakebase(listing("pr-1"))) as found:
             await until(lambda: found.family.declared() is not None)
-            assert [(it.name, it.is_lost) for it in found.family.declared() or ()] == [
-                ("pr-1", True)
-            ]
+            assert [(it.name, it.is_lost) for it in found.family.declared() or ()] == [("pr-1", True)]
 
     asyncio.run(whole())
 
@@ -157,9 +142,7 @@ def _lakebase_replaced(store: ApiInMemory) -> None:
     store.write(DEMO, {"metadata": {"uid": "another"}})
 
 
-@pytest.mark.parametrize(
-    "change", [_unseen, _lakebase_goes, _lakebase_gone, _lakebase_replaced]
-)
+@pytest.mark.parametrize("change", [_unseen, _lakebase_goes, _lakebase_gone, _lakebase_replaced])
 def test_a_branch_that_may_not_have_been_deleted_on_its_own_is_not_left_out(
     change: Callable[[ApiInMemory], None], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -181,12 +164,7 @@ def test_a_branch_that_may_not_have_been_deleted_on_its_own_is_not_left_out(
 def test_a_deleted_branch_stays_while_its_page_server_may_write() -> None:
     """Layers that it wrote after the removal would stay in object storage."""
     store, pod = with_lakebase(listing("pr-1")), f"{SHOP}/pods/pr-1-ps-0"
-    meta = metadata(
-        Owner("pr-1", "shop", uid_of("pr-1"), "demo"),
-        "pr-1-ps-0",
-        role="pageserver",
-        member="pr-1-ps-0",
-    )
+    meta = metadata(Owner("pr-1", "shop", uid_of("pr-1"), "demo"), "pr-1-ps-0", role="pageserver", member="pr-1-ps-0")
     store.write(pod, {"kind": "Pod", "metadata": meta})
     write_branch(store, "pr-1")
 
@@ -205,9 +183,7 @@ def test_an_unclaimed_branch_needs_no_proof() -> None:
     """It never had a manifest, and the planner does not remove it."""
 
     async def whole() -> None:
-        async with family_scene(
-            with_lakebase(listing("old", state=BranchState.UNCLAIMED))
-        ) as found:
+        async with family_scene(with_lakebase(listing("old", state=BranchState.UNCLAIMED))) as found:
             assert declared(found) == {}
 
     asyncio.run(whole())
@@ -217,12 +193,7 @@ def test_an_unclaimed_branch_needs_no_proof() -> None:
     ("status", "spec", "mistake", "reason"),
     [
         (None, {"at": "2026-13-45T08:00:00Z"}, "is no time", None),
-        (
-            ClusterStatus(identity=Identity(cluster="earlier", branch="b")),
-            {},
-            "was deleted",
-            "LakebaseReplaced",
-        ),
+        (ClusterStatus(identity=Identity(cluster="earlier", branch="b")), {}, "was deleted", "LakebaseReplaced"),
         (None, {}, "has the same name", "NameTaken"),
         (ClusterStatus(identity=Identity(cluster="c", branch="b")), {}, "", None),
     ],
@@ -236,10 +207,7 @@ def test_a_branch_that_cannot_run_is_declared_with_its_mistake(
 
     async def whole() -> None:
         async with family_scene(store, lakebases=() if spec else ("shop",)) as found:
-            said, obstacle = (
-                (declared(found) or {})["shop"],
-                found.family.obstacle("shop"),
-            )
+            said, obstacle = ((declared(found) or {})["shop"], found.family.obstacle("shop"))
             assert (mistake in said, bool(said)) == (True, bool(mistake))
             assert (obstacle and obstacle.reason) == reason
 
@@ -257,24 +225,16 @@ def test_a_change_wakes_only_the_reconcilers_that_it_concerns() -> None:
             found.objects.put(write_branch(store, "child", parent="a"))
             assert found.take_woken() == {"", "a", "child"}
 
-            found.family.lakebase_changed(
-                write_lakebase(store, listing("a", "b", "child"))
-            )
+            found.family.lakebase_changed(write_lakebase(store, listing("a", "b", "child")))
             assert found.take_woken() == {"", "a", "child"}
 
-            other = listing("a", "b", "child").model_copy(
-                update={"term": 7, "commit_lsn": "0/7"}
-            )
+            other = listing("a", "b", "child").model_copy(update={"term": 7, "commit_lsn": "0/7"})
             found.family.lakebase_changed(write_lakebase(store, other))
-            found.objects.put(
-                write_branch(store, "b", ClusterStatus(phase="Bootstrapping"))
-            )
+            found.objects.put(write_branch(store, "b", ClusterStatus(phase="Bootstrapping")))
             assert found.take_woken() == set()
 
             grants = (SafekeeperGrant(name="demo-sk-3", member=4),)
-            found.family.lakebase_changed(
-                write_lakebase(store, other.model_copy(update={"safekeepers": grants}))
-            )
+            found.family.lakebase_changed(write_lakebase(store, other.model_copy(update={"safekeepers": grants})))
             assert found.take_woken() == {"a", "b", "child"}
 
     asyncio.run(whole())

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+
 from control_plane.clusters import demo
 from control_plane.scenes import look, serving
 from control_plane.world import World
@@ -21,11 +22,7 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.operations.standby.shipping import BACKUP_PAUSE_MS
-from lakebase_operator.plan.operations.standby.step_types import (
-    STANDBY_JOB,
-    CommitLogEnd,
-    EndStreamJob,
-)
+from lakebase_operator.plan.operations.standby.step_types import STANDBY_JOB, CommitLogEnd, EndStreamJob
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.roles_model import AuthorityNote, DeclareRoles
 
@@ -47,32 +44,20 @@ def assert_stays_fenced(world: World) -> None:
     commits = len(world.acknowledged)
     world.until("fenced", lambda: world.status.holds("Fenced"))
     world.rounds(30, ticks=4)
-    assert (world.status.sealed_by, world.status.phase, len(world.acknowledged)) == (
-        WEST,
-        "Fenced",
-        commits,
-    )
+    assert (world.status.sealed_by, world.status.phase, len(world.acknowledged)) == (WEST, "Fenced", commits)
     assert world.status.reason("StreamSealed")
-    assert (world.status.backup, world.jobs.by_name, world.members.shippers) == (
-        None,
-        {},
-        {},
-    )
+    assert (world.status.backup, world.jobs.by_name, world.members.shippers) == (None, {}, {})
 
 
 def test_stream_comes_and_goes_without_touching_other_members() -> None:
     """Without the field, neither spec nor status has a trace of it."""
     world = serving(backup=BACKUP)
     before = world.status
-    assert (
-        "stream" not in before.model_dump() | world.cluster.spec.model_dump()["backup"]
-    )
+    assert "stream" not in before.model_dump() | world.cluster.spec.model_dump()["backup"]
 
     world.declare(backup=STREAM)
     steps = world.rounds(20)
-    assert {step.manifest.name for step in steps if isinstance(step, EnsureMember)} == {
-        SHIPPER
-    }
+    assert {step.manifest.name for step in steps if isinstance(step, EnsureMember)} == {SHIPPER}
     assert world.status.holds("Streaming")
 
     world.declare(backup=BACKUP)
@@ -80,9 +65,7 @@ def test_stream_comes_and_goes_without_touching_other_members() -> None:
     assert (world.status.stream, world.status.conditions) == (None, before.conditions)
 
 
-def test_status_is_written_neither_for_the_lag_nor_for_each_error_nor_by_a_new_operator() -> (
-    None
-):
+def test_status_is_written_neither_for_the_lag_nor_for_each_error_nor_by_a_new_operator() -> None:
     """The lag and the text of a store's error change all the time."""
     world = streaming()
     world.operators[0].crash()
@@ -103,19 +86,12 @@ def test_shipper_is_repaired_and_follows_the_safekeepers_and_a_restore() -> None
     world.members.remove(SHIPPER, world.now)
     world.declare(safekeepers={"count": 5})
     world.converge()
-    assert world.members.shippers[SHIPPER].safekeepers == {
-        grant.name for grant in world.status.safekeepers
-    }
+    assert world.members.shippers[SHIPPER].safekeepers == {grant.name for grant in world.status.safekeepers}
 
     before = world.members.stream.branch
     world.ask(RequestKind.RESTORE, world.status.commit_lsn)
     world.converge()
-    world.until(
-        "current",
-        lambda: (
-            world.members.stream.branch != before and world.status.holds("Streaming")
-        ),
-    )
+    world.until("current", lambda: world.members.stream.branch != before and world.status.holds("Streaming"))
 
 
 def test_lost_status_is_rebuilt_beside_a_running_shipper() -> None:
@@ -143,9 +119,7 @@ def test_shipper_gets_the_backup_that_it_asks_for_but_not_one_after_the_other() 
 
 
 @pytest.mark.long
-def test_shipper_ships_the_last_commit_before_it_stops_and_returns_at_the_wake() -> (
-    None
-):
+def test_shipper_ships_the_last_commit_before_it_stops_and_returns_at_the_wake() -> None:
     """Once the safekeepers have stopped, nothing can be shipped."""
     world = streaming(compute=SLEEPY)
     stream = world.members.stream
@@ -172,25 +146,18 @@ def test_lakebase_does_not_fall_asleep_while_its_stream_fails() -> None:
 
     world.rounds(30, ticks=10)
 
-    assert (world.status.sleep, bool(world.status.reason("StreamUnusable"))) == (
-        None,
-        True,
-    )
+    assert (world.status.sleep, bool(world.status.reason("StreamUnusable"))) == (None, True)
     world.members.stream.is_away = False
     world.fall_asleep()
 
 
 @pytest.mark.parametrize("has_local_proxy", [False, True])
 @pytest.mark.long
-def test_dead_bucket_holds_up_a_wake_only_while_the_stream_is_declared_and_is_named(
-    has_local_proxy: bool,
-) -> None:
+def test_dead_bucket_holds_up_a_wake_only_while_the_stream_is_declared_and_is_named(has_local_proxy: bool) -> None:
     """A standby may have taken over meanwhile, but the user must have a way out. Regression: clients were told to check that the
     operator runs, and the status sent people to the logs.
     """
-    world = serving(
-        plan, has_local_proxy=has_local_proxy, backup=STREAM, compute=SLEEPY
-    )
+    world = serving(plan, has_local_proxy=has_local_proxy, backup=STREAM, compute=SLEEPY)
     world.fall_asleep()
     world.members.stream.is_away = True
     world.stop_safekeepers()
@@ -200,19 +167,11 @@ def test_dead_bucket_holds_up_a_wake_only_while_the_stream_is_declared_and_is_na
     world.rounds(60, ticks=4)
     assert world.host.waiting
     assert "no standby has taken over" in " ".join(world.status.waiting)
-    route = (
-        world.host.endpoints
-        if has_local_proxy
-        else world.members.proxies["demo-door-0"].route
-    )
+    route = world.host.endpoints if has_local_proxy else world.members.proxies["demo-door-0"].route
     unavailable = world.status.reason("AwaitsStream")
     assert route is not None
     assert unavailable is not None
-    assert (route.is_asleep, "s3://west/demo" in route.why, route.why) == (
-        False,
-        True,
-        unavailable.message,
-    )
+    assert (route.is_asleep, "s3://west/demo" in route.why, route.why) == (False, True, unavailable.message)
 
     world.declare(backup=BACKUP)
     world.connect()
@@ -220,11 +179,7 @@ def test_dead_bucket_holds_up_a_wake_only_while_the_stream_is_declared_and_is_na
 
 def promoted_without_its_bucket(*, hangs: bool = False, **spec: object) -> World:
     """A standby that has taken over, and whose own stream leads to the lost region."""
-    world = World(
-        demo(
-            standby={"from": "s3://east/demo", "prove": "never"}, backup=STREAM, **spec
-        )
-    )
+    world = World(demo(standby={"from": "s3://east/demo", "prove": "never"}, backup=STREAM, **spec))
     stream = world.members.stream
     world.ask(RequestKind.PROMOTE)
     world.until("sealed", lambda: world.status.standby and world.status.standby.seal)
@@ -237,9 +192,7 @@ def promoted_without_its_bucket(*, hangs: bool = False, **spec: object) -> World
 
 @pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.long
-def test_promoted_standby_waits_for_no_bucket_to_which_it_has_never_written(
-    hangs: bool,
-) -> None:
+def test_promoted_standby_waits_for_no_bucket_to_which_it_has_never_written(hangs: bool) -> None:
     """Regression: it fell asleep, and did not wake while the region that it had replaced was down."""
     world = promoted_without_its_bucket(hangs=hangs, compute=SLEEPY)
 
@@ -251,10 +204,7 @@ def test_promoted_standby_waits_for_no_bucket_to_which_it_has_never_written(
     world.declare(fenced=False, compute={"replicas": 0})
     world.until("released", lambda: world.status.holds("Available"))
     world.ask(RequestKind.UPGRADE, "18")
-    world.until(
-        "upgraded",
-        lambda: world.status.postgres_major == 18 and world.status.restore is None,
-    )
+    world.until("upgraded", lambda: world.status.postgres_major == 18 and world.status.restore is None)
 
 
 def test_promoted_standby_that_has_written_its_stream_looks_for_a_seal() -> None:
@@ -293,10 +243,7 @@ def test_seal_ends_the_sessions_of_replicas(was_fenced: bool) -> None:
     world.members.stream.sealed_by = WEST
 
     assert replicas
-    world.until(
-        "replaced",
-        lambda: not any(it is old for it in world.agents.values() for old in replicas),
-    )
+    world.until("replaced", lambda: not any(it is old for it in world.agents.values() for old in replicas))
     assert_stays_fenced(world)
 
 
@@ -312,18 +259,13 @@ def test_seal_fences_whatever_the_manifest_says_later() -> None:
 
     assert_stays_fenced(world)
     assert world.status.refusal is not None
-    assert (world.status.refusal.request, WEST in world.status.refusal.problem) == (
-        request.id,
-        True,
-    )
+    assert (world.status.refusal.request, WEST in world.status.refusal.problem) == (request.id, True)
 
 
 @pytest.mark.parametrize("has_started", [False, True])
 @pytest.mark.parametrize("more", [{}, {"maxLoss": "10s"}])
 @pytest.mark.long
-def test_sealed_source_is_revived_only_if_its_standby_never_started(
-    more: dict[str, str], has_started: bool
-) -> None:
+def test_sealed_source_is_revived_only_if_its_standby_never_started(more: dict[str, str], has_started: bool) -> None:
     """Regression: a promotion that failed after its seal left no region that accepted writes."""
     world = streaming()
     world.declare(backup=STREAM | more)
@@ -336,22 +278,10 @@ def test_sealed_source_is_revived_only_if_its_standby_never_started(
     if has_started:
         assert_stays_fenced(world)
         assert world.status.refusal is not None
-        assert (world.status.refusal.request, world.status.refusal.problem) == (
-            request.id,
-            "the stream is sealed",
-        )
+        assert (world.status.refusal.request, world.status.refusal.problem) == (request.id, "the stream is sealed")
     else:
-        world.until(
-            "current",
-            lambda: (
-                world.status.holds("Streaming") and len(world.acknowledged) > commits
-            ),
-        )
-        assert (stream.sealed_by, stream.max_loss_ms, world.status.refusal) == (
-            None,
-            10_000 if more else 0,
-            None,
-        )
+        world.until("current", lambda: world.status.holds("Streaming") and len(world.acknowledged) > commits)
+        assert (stream.sealed_by, stream.max_loss_ms, world.status.refusal) == (None, 10_000 if more else 0, None)
 
 
 def test_revival_needs_the_bucket_that_has_the_seal() -> None:
@@ -382,52 +312,30 @@ def fenced_with_unknown_end(*, is_sealed: bool, replicas: int = 0) -> World:
     return world
 
 
-def test_branch_of_a_sealed_lakebase_has_its_last_commit_and_no_writer_gets_a_term() -> (
-    None
-):
+def test_branch_of_a_sealed_lakebase_has_its_last_commit_and_no_writer_gets_a_term() -> None:
     """Regression: the branch was refused with the advice to release the fence, which a seal forbids."""
     world = fenced_with_unknown_end(is_sealed=True)
-    term, end = (
-        world.status.term,
-        max(it.flush for it in world.members.acceptors(world.storage.list.main)),
-    )
+    term, end = (world.status.term, max(it.flush for it in world.members.acceptors(world.storage.list.main)))
 
     branch = world.declare_branch("lost")
     world.until("made or refused", lambda: branch.status.phase in ("Ready", "Refused"))
 
-    assert (
-        branch.status.phase,
-        [parse_lsn(entry.lsn) for entry in world.status.branches],
-    ) == ("Ready", [end])
-    assert (world.status.term, world.status.primary, world.status.holds("Fenced")) == (
-        term,
-        "",
-        True,
-    )
+    assert (branch.status.phase, [parse_lsn(entry.lsn) for entry in world.status.branches]) == ("Ready", [end])
+    assert (world.status.term, world.status.primary, world.status.holds("Fenced")) == (term, "", True)
     assert not any(isinstance(step, CommitLogEnd) for step in world.rounds(10))
 
 
-def test_end_of_a_sealed_log_is_committed_by_a_compute_that_reaches_the_safekeepers() -> (
-    None
-):
+def test_end_of_a_sealed_log_is_committed_by_a_compute_that_reaches_the_safekeepers() -> None:
     """Regression: only the first compute that answered the operator was asked, however often it failed."""
     world = fenced_with_unknown_end(is_sealed=True, replicas=2)
-    world.members.links_cut |= {
-        (it.name, name)
-        for it in world.status.computes[:2]
-        for name in world.safekeepers
-    }
+    world.members.links_cut |= {(it.name, name) for it in world.status.computes[:2] for name in world.safekeepers}
     logs = world.members.acceptors(world.storage.list.main)
 
-    world.until(
-        "the end is committed", lambda: all(it.commit == it.flush for it in logs)
-    )
+    world.until("the end is committed", lambda: all(it.commit == it.flush for it in logs))
 
 
 @pytest.mark.parametrize("is_sealed", [False, True])
-def test_replicas_serve_reads_behind_a_fence_but_not_after_a_takeover(
-    *, is_sealed: bool
-) -> None:
+def test_replicas_serve_reads_behind_a_fence_but_not_after_a_takeover(*, is_sealed: bool) -> None:
     """Regression: clients that only read went on getting data that never changed again."""
     world = fenced_with_unknown_end(is_sealed=is_sealed, replicas=1)
 
@@ -449,9 +357,7 @@ def test_end_of_a_sealed_log_is_not_committed_below_a_reported_commit() -> None:
     def decide(reported: int) -> Plan:
         seen = look(world)
         assert seen.stored is not None
-        stored = replace(
-            seen.stored, status=seen.status.but(commit_lsn=format_lsn(Lsn(reported)))
-        )
+        stored = replace(seen.stored, status=seen.status.but(commit_lsn=format_lsn(Lsn(reported))))
         return plan(world.cluster, replace(seen, stored=stored))
 
     assert any(isinstance(step, CommitLogEnd) for step in decide(end).steps)
@@ -463,16 +369,11 @@ def test_end_of_a_sealed_log_is_not_committed_below_a_reported_commit() -> None:
 
 @pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.long
-def test_seal_is_found_again_before_a_lost_or_old_status_starts_a_primary(
-    is_old: bool,
-) -> None:
+def test_seal_is_found_again_before_a_lost_or_old_status_starts_a_primary(is_old: bool) -> None:
     """The status is the only record of the seal on this side."""
     world = streaming()
     old, world.members.stream.sealed_by = world.status, WEST
-    world.until(
-        "without a shipper",
-        lambda: world.status.holds("Fenced") and not world.members.shippers,
-    )
+    world.until("without a shipper", lambda: world.status.holds("Fenced") and not world.members.shippers)
     commits, world.members.stream.is_away = len(world.acknowledged), True
 
     world.reset_status(world.host, old if is_old else ClusterStatus())
@@ -506,9 +407,7 @@ def test_region_that_returns_reads_the_seal_before_it_starts_a_primary() -> None
     assert_stays_fenced(world)
 
 
-def test_release_of_a_fence_waits_for_a_shipper_that_was_cut_off_after_its_last_look() -> (
-    None
-):
+def test_release_of_a_fence_waits_for_a_shipper_that_was_cut_off_after_its_last_look() -> None:
     """It goes on reporting the state that it has read."""
     world = streaming()
     world.declare(fenced=True)
@@ -541,16 +440,10 @@ def rebooted(replicas: int) -> World:
 
 @pytest.mark.parametrize("replicas", [0, 1])
 @pytest.mark.long
-def test_region_that_returns_neither_writes_nor_makes_a_backup_before_a_slow_look(
-    replicas: int,
-) -> None:
+def test_region_that_returns_neither_writes_nor_makes_a_backup_before_a_slow_look(replicas: int) -> None:
     """Without replicas, the primary would restart in its own term."""
     world = rebooted(replicas)
-    commits, backups, began = (
-        len(world.acknowledged),
-        len(world.jobs.backups),
-        world.now,
-    )
+    commits, backups, began = (len(world.acknowledged), len(world.jobs.backups), world.now)
     world.members.stream.sealed_by = WEST
     world.ask(RequestKind.BACKUP)
 
@@ -564,28 +457,21 @@ def test_region_that_returns_neither_writes_nor_makes_a_backup_before_a_slow_loo
 @pytest.mark.parametrize("replicas", [0, 1])
 @pytest.mark.parametrize("is_refused", [False, True])
 @pytest.mark.long
-def test_region_that_returns_starts_only_once_the_bucket_answers(
-    replicas: int, is_refused: bool
-) -> None:
+def test_region_that_returns_starts_only_once_the_bucket_answers(replicas: int, is_refused: bool) -> None:
     """Regression: it started after 30 s of silence, or after the first error, although a standby might have taken over."""
     world = rebooted(replicas)
     commits, stream = len(world.acknowledged), world.members.stream
     stream.hangs, stream.is_away = not is_refused, is_refused
 
     world.rounds(60, ticks=40)
-    assert (len(world.acknowledged), bool(world.status.reason("AwaitsStream"))) == (
-        commits,
-        True,
-    )
+    assert (len(world.acknowledged), bool(world.status.reason("AwaitsStream"))) == (commits, True)
 
     stream.hangs = stream.is_away = False
     world.until("served", lambda: len(world.acknowledged) > commits, ticks=10)
 
 
 @pytest.mark.long
-def test_failover_needs_no_bucket_after_the_primary_has_outlived_a_restart_of_all_safekeepers() -> (
-    None
-):
+def test_failover_needs_no_bucket_after_the_primary_has_outlived_a_restart_of_all_safekeepers() -> None:
     """The lakebase has never stopped."""
     world = streaming()
     world.members.stream.is_away = True
@@ -597,10 +483,7 @@ def test_failover_needs_no_bucket_after_the_primary_has_outlived_a_restart_of_al
 
     world.agents[world.status.primary].kill(world.now, lose_disk=True)
 
-    world.until(
-        "failed over",
-        lambda: world.status.term > term and world.status.failover is None,
-    )
+    world.until("failed over", lambda: world.status.term > term and world.status.failover is None)
 
 
 def test_upgrade_is_refused_while_the_stream_fails() -> None:
@@ -613,18 +496,12 @@ def test_upgrade_is_refused_while_the_stream_fails() -> None:
     world.rounds(10)
 
     assert world.status.refusal is not None
-    assert ("Streaming" in world.status.refusal.problem, world.status.term) == (
-        True,
-        term,
-    )
+    assert ("Streaming" in world.status.refusal.problem, world.status.term) == (True, term)
 
     world.members.stream.is_away = False
     world.until("current", lambda: world.status.holds("Streaming"))
     world.ask(RequestKind.UPGRADE, "18")
-    world.until(
-        "upgraded",
-        lambda: world.status.postgres_major == 18 and world.status.restore is None,
-    )
+    world.until("upgraded", lambda: world.status.postgres_major == 18 and world.status.restore is None)
 
 
 def test_restore_admits_clients_only_after_the_old_shipper_has_stopped() -> None:
@@ -632,18 +509,12 @@ def test_restore_admits_clients_only_after_the_old_shipper_has_stopped() -> None
     world = streaming()
     old = world.members.shippers[SHIPPER]
     world.ask(RequestKind.RESTORE, world.status.commit_lsn)
-    world.until(
-        "switched",
-        lambda: world.status.identity and world.status.identity.branch != old.branch,
-    )
+    world.until("switched", lambda: world.status.identity and world.status.identity.branch != old.branch)
 
     while world.status.restore is not None:
         steps = world.rounds()
         is_old_running = world.members.shippers.get(SHIPPER) is old
-        assert not any(
-            isinstance(it, EnsureMember) and it.manifest.name == SHIPPER and it.restarts
-            for it in steps
-        )
+        assert not any(isinstance(it, EnsureMember) and it.manifest.name == SHIPPER and it.restarts for it in steps)
         assert world.status.restore is not None or not is_old_running
 
 
@@ -668,35 +539,20 @@ def test_shipper_of_an_earlier_bucket_is_removed_and_not_restarted() -> None:
     steps = world.rounds(20)
 
     assert RemoveMember(SHIPPER, volume=True) in steps
-    assert {
-        it.restarts
-        for it in steps
-        if isinstance(it, EnsureMember) and it.manifest.name == SHIPPER
-    } == {False}
+    assert {it.restarts for it in steps if isinstance(it, EnsureMember) and it.manifest.name == SHIPPER} == {False}
 
 
 def test_source_notes_its_authority_in_the_database_only_with_a_stream() -> None:
     """A standby reads it there. Other lakebases must keep their status."""
-    for backup, notes in (
-        (BACKUP, []),
-        (STREAM, [AuthorityNote(Ensure.PRESENT, "ab")]),
-    ):
+    for backup, notes in ((BACKUP, []), (STREAM, [AuthorityNote(Ensure.PRESENT, "ab")])):
         world = serving(backup=backup, certificateAuthority={"secretName": "company"})
         seen = look(world)
 
         steps = plan(
-            world.cluster,
-            replace(
-                seen, certificates=Certificates(signer=ObservedSigner(root_key_id="ab"))
-            ),
+            world.cluster, replace(seen, certificates=Certificates(signer=ObservedSigner(root_key_id="ab")))
         ).steps
 
-        assert [
-            entry
-            for it in steps
-            if isinstance(it, DeclareRoles)
-            for entry in it.entries
-        ] == notes
+        assert [entry for it in steps if isinstance(it, DeclareRoles) for entry in it.entries] == notes
 
 
 def test_handover_lets_pooled_transactions_end_first() -> None:
@@ -705,17 +561,12 @@ def test_handover_lets_pooled_transactions_end_first() -> None:
     busy, term = world.proxies["demo-pooler-0"], world.status.term
     busy.has_transaction = True
     world.ask(RequestKind.HANDOVER)
-    world.until(
-        "pausing for a while",
-        lambda: world.status.pause and world.now > world.status.pause.started_ms + 500,
-    )
+    world.until("pausing for a while", lambda: world.status.pause and world.now > world.status.pause.started_ms + 500)
     assert (world.status.term, world.status.handover) == (term, None)
 
     busy.has_transaction = False
 
-    world.until(
-        "ended", lambda: world.members.stream.is_ended and world.status.pause is None
-    )
+    world.until("ended", lambda: world.members.stream.is_ended and world.status.pause is None)
 
 
 def test_handover_wakes_a_sleeping_lakebase() -> None:
@@ -725,16 +576,8 @@ def test_handover_wakes_a_sleeping_lakebase() -> None:
 
     world.ask(RequestKind.HANDOVER)
 
-    world.until(
-        "ended",
-        lambda: (
-            world.status.handover and world.status.handover.phase is HandoverPhase.ENDED
-        ),
-    )
-    assert (
-        world.status.refusal,
-        world.members.stream.lsn >= max(world.acknowledged.values()),
-    ) == (None, True)
+    world.until("ended", lambda: world.status.handover and world.status.handover.phase is HandoverPhase.ENDED)
+    assert (world.status.refusal, world.members.stream.lsn >= max(world.acknowledged.values())) == (None, True)
 
 
 def test_end_that_a_person_has_marked_fences() -> None:
@@ -745,29 +588,16 @@ def test_end_that_a_person_has_marked_fences() -> None:
     world.until("fenced", lambda: world.status.holds("Fenced"))
 
 
-def test_status_that_is_lost_while_the_end_is_marked_starts_no_primary_before_a_cancellation() -> (
-    None
-):
+def test_status_that_is_lost_while_the_end_is_marked_starts_no_primary_before_a_cancellation() -> None:
     """The mark may arrive after the shipper's last look."""
     world = streaming()
     world.ask(RequestKind.HANDOVER)
-    world.until(
-        "ending",
-        lambda: (
-            world.status.handover and world.status.handover.phase is HandoverPhase.END
-        ),
-    )
-    commits, stream, identity = (
-        len(world.acknowledged),
-        world.members.stream,
-        world.status.identity,
-    )
+    world.until("ending", lambda: world.status.handover and world.status.handover.phase is HandoverPhase.END)
+    commits, stream, identity = (len(world.acknowledged), world.members.stream, world.status.identity)
     assert world.cluster.spec.backup is not None
     assert identity is not None
     key = EndStreamJob(world.cluster.spec.backup.to, identity, 1, "").key
-    world.jobs.by_name[STANDBY_JOB] = ObservedJob(
-        STANDBY_JOB, key, JobState.RUNNING, ""
-    )
+    world.jobs.by_name[STANDBY_JOB] = ObservedJob(STANDBY_JOB, key, JobState.RUNNING, "")
 
     world.reset_status(world.host, ClusterStatus())
     world.until("writing", lambda: len(world.acknowledged) > commits)
@@ -779,12 +609,7 @@ def handed_over() -> World:
     """A lakebase whose stream has ended with its last commit."""
     world = streaming()
     world.ask(RequestKind.HANDOVER)
-    world.until(
-        "ended",
-        lambda: (
-            world.status.handover and world.status.handover.phase is HandoverPhase.ENDED
-        ),
-    )
+    world.until("ended", lambda: world.status.handover and world.status.handover.phase is HandoverPhase.ENDED)
     assert world.members.stream.is_ended
     assert world.members.stream.lsn >= max(world.acknowledged.values())
     return world
@@ -792,9 +617,7 @@ def handed_over() -> World:
 
 @pytest.mark.parametrize("loses_status", [False, True])
 @pytest.mark.long
-def test_handover_ends_all_writes_until_the_stream_has_its_cancellation(
-    loses_status: bool,
-) -> None:
+def test_handover_ends_all_writes_until_the_stream_has_its_cancellation(loses_status: bool) -> None:
     """The standby may be promoted at any moment, also while this side cannot reach the bucket."""
     world = handed_over()
     commits = len(world.acknowledged)
@@ -810,11 +633,7 @@ def test_handover_ends_all_writes_until_the_stream_has_its_cancellation(
     world.converge()
 
     assert len(world.acknowledged) > commits
-    assert (
-        world.status.handover,
-        world.members.stream.is_ended,
-        world.jobs.by_name,
-    ) == (None, False, {})
+    assert (world.status.handover, world.members.stream.is_ended, world.jobs.by_name) == (None, False, {})
 
 
 def test_cancellation_that_comes_after_the_seal_starts_no_primary() -> None:
@@ -837,9 +656,7 @@ def test_handover_whose_end_is_refused_is_cancelled_and_can_be_repeated() -> Non
     """Each needs a higher number, or the first one's cancellation would refuse it."""
     world = streaming()
     request, world.members.stream.is_read_only = world.ask(RequestKind.HANDOVER), True
-    world.until(
-        "cancelling", lambda: world.status.handover and world.status.handover.problem
-    )
+    world.until("cancelling", lambda: world.status.handover and world.status.handover.problem)
     world.members.stream.is_read_only = False
     world.converge()
     assert world.status.refusal is not None
@@ -851,20 +668,14 @@ def test_handover_whose_end_is_refused_is_cancelled_and_can_be_repeated() -> Non
 
 
 @pytest.mark.parametrize("is_planned", [False, True])
-def test_sealed_source_speaks_of_lost_commits_only_without_a_handover(
-    is_planned: bool,
-) -> None:
+def test_sealed_source_speaks_of_lost_commits_only_without_a_handover(is_planned: bool) -> None:
     """A revival ends the handover, so a later seal may lose commits again."""
     world = handed_over() if is_planned else streaming()
     world.members.stream.sealed_by, world.members.stream.is_provisional = WEST, True
-    world.until(
-        "sealed", lambda: world.status.sealed_by and world.status.reason("StreamSealed")
-    )
+    world.until("sealed", lambda: world.status.sealed_by and world.status.reason("StreamSealed"))
     world.rounds(5)
 
-    assert (
-        "did not reach the standby" in world.status.model_dump_json()
-    ) is not is_planned
+    assert ("did not reach the standby" in world.status.model_dump_json()) is not is_planned
     world.ask(RequestKind.REVIVE)
     world.until("revived", lambda: not world.status.sealed_by)
     assert not world.status.has_handed_over
