@@ -270,6 +270,9 @@ def test_later_write_stays_unless_its_columns_are_named_and_a_reused_key_is_anot
         app, "UPDATE orders SET note = 'seen' WHERE id = 3 OR id > 100; UPDATE orders SET note = 'twice' WHERE id > 400"
     )
     commit(app, "SAVEPOINT s; DELETE FROM orders WHERE id = 5; ROLLBACK TO s")
+    # This row has the wrong value again, but on purpose.
+    commit(app, "UPDATE orders SET status = 'sent' WHERE id = 499")
+    commit(app, "UPDATE orders SET status = 'cancelled' WHERE id = 499")
     (tmp_path / ".lakebase").symlink_to(stored(lakebase).directory.root)
 
     told = lakebase.command("revert", xid).stdout
@@ -277,7 +280,7 @@ def test_later_write_stays_unless_its_columns_are_named_and_a_reused_key_is_anot
     assert "public.orders: 96 rows can go back, in the column status; 404 cannot" in told
     (printed,) = re.findall(r"harmless, run:\n  (.*)", told)
     assert printed.endswith(f" {xid} --keep-column=note")
-    assert "public.orders: 497 rows can go back, in the column status; 3 cannot" in typed(printed, tmp_path)
+    assert "public.orders: 496 rows can go back, in the column status; 4 cannot" in typed(printed, tmp_path)
 
     app.execute("BEGIN; UPDATE orders SET note = 'meanwhile' WHERE id IN (6, 500)")
     app.execute("DELETE FROM orders WHERE id = 7; INSERT INTO orders VALUES (7, 'cancelled', 'eve')")
@@ -287,7 +290,7 @@ def test_later_write_stays_unless_its_columns_are_named_and_a_reused_key_is_anot
         _, errors = command.communicate()
 
     assert command.returncode == 0, errors
-    assert value(app, "SELECT array_agg(id ORDER BY id) FROM orders WHERE status <> 'paid'") == [-4, 2, 3, 4, 7]
+    assert value(app, "SELECT array_agg(id ORDER BY id) FROM orders WHERE status <> 'paid'") == [-4, 2, 3, 4, 7, 499]
     notes = rows(app, "SELECT note FROM orders WHERE id IN (5, 6, 101, 499, 500) ORDER BY id")
     assert notes == [("refunded",), ("meanwhile",), ("seen",), ("twice",), ("meanwhile",)]
 

@@ -89,9 +89,7 @@ class _Tuples(Reply):
 
 def read_key(session: Session, table: int, typed: Sequence[str]) -> RowKey:
     """typed: each `COLUMN=VALUE`, or the value of a primary key of one column. Raises: CommandFailed."""
-    layouts: dict[int, list[StoredColumn]] = {}
-    for column in session.rows(StoredColumn, _COLUMNS.format(family=descendants(table))):
-        layouts.setdefault(column.table, []).append(column)
+    layouts = read_layouts(session, table)
     values: dict[str, bytes] = {}
     for text in typed:
         if named := _NAMED.fullmatch(text):
@@ -108,6 +106,14 @@ def read_key(session: Session, table: int, typed: Sequence[str]) -> RowKey:
         values[columns[0].name] = _stored(session, columns[0], value)
         _refuse_unstored(session, table, columns[0], values[columns[0].name])
     return RowKey(values, layouts)
+
+
+def read_layouts(session: Session, table: int) -> dict[int, list[StoredColumn]]:
+    """Returns the columns of a table and of each present partition or child, by its OID."""
+    layouts: dict[int, list[StoredColumn]] = {}
+    for column in session.rows(StoredColumn, _COLUMNS.format(family=descendants(table))):
+        layouts.setdefault(column.table, []).append(column)
+    return layouts
 
 
 def stored_values(version: bytes, columns: Sequence[StoredColumn]) -> dict[str, bytes]:

@@ -3,10 +3,12 @@
 The WAL leads up to a snapshot, which the command then holds. So no newer version is pruned, and `currtid2` finds the rest.
 """
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 
+from lakebase_operator.cli.verbs.history_key import read_layouts, stored_values
 from lakebase_operator.cli.verbs.past_wal import Unreadable
-from lakebase_operator.cli.verbs.undo.lineage import Lineage, Place, follow, only_in
+from lakebase_operator.cli.verbs.undo.lineage import Lineage, Place, Transaction, Update, find_changing, follow, only_in
 from lakebase_operator.cli.verbs.undo.sessions import database_oid
 from lakebase_operator.cli.verbs.undo.steps import IS_UPDATE, Steps, equal, linear_joins
 from lakebase_operator.postgres.psql import Session, literal
@@ -24,10 +26,12 @@ def create_heirs(live: Session) -> None:
     live.run(_TABLES)
 
 
-def find_heirs(lineage: Lineage, superuser: Session, live: Session, plan: Sequence[Steps], lsn: int) -> None:
+def find_heirs(
+    lineage: Lineage, superuser: Session, live: Session, plan: Sequence[Steps], lsn: int, *, undone: Collection[int]
+) -> None:
     """Follows the updated rows that were written since a commit, where `--keep-column` could let them go back.
 
-    Locks nothing. Raises: CommandFailed.
+    undone: the IDs of reverts, and of the transactions that they or this command take back. Locks nothing. Raises: CommandFailed.
     """
     origins: list[tuple[Steps, list[Place]]] = []
     for steps in (it for it in plan if it.kept and it.key):
@@ -44,19 +48,46 @@ def find_heirs(lineage: Lineage, superuser: Session, live: Session, plan: Sequen
     database = database_oid(superuser)
     try:
         transactions = lineage.read(superuser, database, lsn, {steps.table.file for steps, _ in origins})
-        followed = [follow(only_in(transactions, {it.table.file}), database, each) for it, each in origins]
+        followed = [_follow(superuser, it, transactions, each, undone) for it, each in origins]
     except Unreadable as error:
         lineage.person.remark(
             f"rows that were written since count as conflicts, because the WAL cannot be read: {error}"
         )
         return
-    for (steps, each), (rows, removers) in zip(origins, followed, strict=True):
-        heirs = {origin: place.tid for place, some in rows.items() for origin in some}
+    for (steps, each), (heirs, removers) in zip(origins, followed, strict=True):
         found = ", ".join(f"('{it.tid}', '{heirs.get(it, '')}', {removers.get(it, 0)})" for it in each)
         live.run(f"""
             UPDATE pg_temp.heirs h SET place = nullif(v.place, '')::tid, remover = v.remover
             FROM (VALUES {found}) AS v (origin, place, remover) WHERE steps = {steps.number} AND h.origin = v.origin::tid
         """)
+
+
+def _follow(
+    superuser: Session,
+    steps: Steps,
+    transactions: Sequence[Transaction],
+    places: Sequence[Place],
+    undone: Collection[int],
+) -> tuple[dict[Place, str], dict[Place, int]]:
+    """Returns the present place of each row, and the remover of each that is gone.
+
+    Leaves out rows in which a later transaction changed a column that is not kept, even if another one changed it back.
+    """
+    database, updates = database_oid(superuser), list[Update]()
+    rows, removers = follow(only_in(transactions, {steps.table.file}), database, places, updates=updates)
+    # The present row shows what an only update has changed.
+    counts = Counter(origin for update in updates for origin in update.origins)
+    doubtful = [
+        update
+        for update in updates
+        if any(counts[origin] > 1 for origin in update.origins) and update.transaction.commit.xid not in undone
+    ]
+    layout, numbers = read_layouts(superuser, steps.table.oid)[steps.table.oid], {it.number for it in steps.reverted}
+    names = [it.name for it in layout if it.number in numbers]
+    changing = find_changing(doubtful, database, lambda row: list(map(stored_values(row, layout).get, names)))
+    changed = {origin for update in changing for origin in update.origins}
+    heirs = {origin: place.tid for place, some in rows.items() for origin in some - changed}
+    return heirs, {origin: xid for origin, xid in removers.items() if origin not in changed}
 
 
 def note_returned(live: Session, steps: Steps, xid: int, writers: Collection[int]) -> None:

@@ -25,6 +25,10 @@ _ITEMS_MAX = 10_000_000
 """More row versions would take too much memory, and the WAL counts as unreadable."""
 _LOOKUPS_MAX = 500
 """So many blocks are fetched at a time."""
+_COMPARED_BLOCKS_MAX = 200_000
+"""Fetching more blocks to compare rows' versions would take many minutes, and the WAL counts as unreadable."""
+_ROWS_AT_ONCE = 10_000
+"""The versions of so many rows are in memory at a time."""
 _WAITS_MAX = 30
 """So often a page server is given 2 s to catch up. Then the lookup fails."""
 # `t_ctid` in `access/htup_details.h`, and `MovedPartitionsOffsetNumber` in `storage/itemptr.h`.
@@ -70,6 +74,25 @@ class Transaction:
     def places(self, *kinds: str) -> set[Place]:
         """Returns the places of the old and new versions in these kinds of writes."""
         return {Place(it.file, it.block, item) for it in self.writes if it.kind in kinds for item in it.items}
+
+
+class Update(NamedTuple):
+    """What one transaction has done to a row that is followed."""
+
+    transaction: Transaction
+    old: Place
+    successors: Mapping[Place, Place]
+    origins: frozenset[Place]
+
+    @property
+    def new(self) -> Place:
+        """The version that the transaction has left, however often it wrote the row."""
+        place = self.old
+        for _ in range(len(self.successors)):
+            if place not in self.successors:
+                break
+            place = self.successors[place]
+        return place
 
 
 @dataclass(frozen=True)
@@ -136,11 +159,13 @@ def follow(
     *,
     backwards: bool = False,
     moves_by_hand: bool = False,
+    updates: list[Update] | None = None,
 ) -> tuple[Rows, dict[Place, int]]:
     """Follows rows to their last versions, or back to those before the first transaction. Raises: CommandFailed.
 
     transactions: with the writes to one table and its partitions.
     moves_by_hand: a DELETE in one part with an INSERT in another counts as a move. Children and chunks have no other way.
+    updates: gets each update that a row passes on its way forwards.
     Also returns, by the place from which a row was followed, the ID of the transaction that deleted or inserted it.
     """
     rows, ended = {place: frozenset([place]) for place in places}, dict[Place, int]()
@@ -155,6 +180,8 @@ def follow(
                 successors = await _read_successors(servers, database, each)
             if moves_by_hand and _may_move(each.writes):
                 successors |= dict.fromkeys(each.places("deleted"), MOVING)
+            if updates is not None:
+                updates.extend(Update(each, old, successors, rows[old]) for old in rows.keys() & successors.keys())
             gone = pass_through(rows, successors, each.places, backwards=backwards)
             ended.update(dict.fromkeys(gone, each.commit.xid))
 
@@ -162,6 +189,27 @@ def follow(
         some = list(group)
         search(some[0].holder.page_servers, partial(ask, some))
     return rows, ended
+
+
+def find_changing(updates: Sequence[Update], database: int, values: Callable[[bytes], object]) -> list[Update]:
+    """Returns the updates that changed the `values` of a row's stored bytes. Raises: Unreadable, CommandFailed."""
+    if len({(it.transaction.commit.lsn, it.old.block) for it in updates}) > _COMPARED_BLOCKS_MAX:
+        raise Unreadable(f"it has more than {_COMPARED_BLOCKS_MAX:,} later updates of these rows")
+    changing: list[Update] = []
+
+    async def ask(some: Sequence[Update], servers: Servers) -> None:
+        await _catch_up(servers, max(it.transaction.commit.lsn for it in some))
+        for batch in batched(some, _ROWS_AT_ONCE, strict=False):
+            pairs = [[(it.transaction.commit, place) for place in (it.old, it.new)] for it in batch]
+            versions = await _read_versions(servers, database, [it for pair in pairs for it in pair])
+            for update, pair in zip(batch, pairs, strict=True):
+                old, new = (values(versions[commit.lsn, place]) for commit, place in pair)
+                changing.extend([update] * (old != new))
+
+    for _, group in groupby(updates, lambda it: it.transaction.holder.name):
+        some = list(group)
+        search(some[0].transaction.holder.page_servers, partial(ask, some))
+    return changing
 
 
 def evident_successors(writes: Sequence[Write]) -> dict[Place, Place] | None:
@@ -239,26 +287,41 @@ async def _catch_up(servers: Servers, lsn: int) -> bool:
 
 
 async def _read_successors(servers: Servers, database: int, transaction: Transaction) -> dict[Place, Place]:
-    """Until the commit, no version that the transaction has written can be pruned."""
     places, successors = transaction.places("updated", "deleted"), dict[Place, Place]()
-
-    async def read(block: Sequence[Place]) -> None:
-        where = {"database": database, "file": block[0].file, "block": block[0].block}
-        wanted = {"lsn": written(transaction.commit.lsn), "items": [it.item for it in block], "containing": ()}
-        replies = await asyncio.gather(
-            *(servers.ask(name, _Tuples, ask="tuples", **where, **wanted) for name in servers.names)
-        )
-        if len(versions := [it for reply in replies for it in reply.tuples]) != len(block):
-            raise Unreadable(f"the page servers lack rows that transaction {transaction.commit.xid} has written")
-        for place, version in zip(block, versions, strict=True):
+    for some in batched(sorted(places), _ROWS_AT_ONCE, strict=False):
+        versions = await _read_versions(servers, database, [(transaction.commit, place) for place in some])
+        for (_, place), version in versions.items():
             high, low, item = struct.unpack_from(_NEXT, version, _NEXT_AT)
             successor = Place(place.file, high << 16 | low, item)
             # A last version points to itself, or to one that was rolled back.
             if item == _MOVED_ITEM or (successor != place and successor in places):
                 successors[place] = MOVING if item == _MOVED_ITEM else successor
+    return successors
 
-    blocks = (list(block) for _, block in groupby(sorted(places), lambda it: it[:2]))
+
+async def _read_versions(
+    servers: Servers, database: int, wanted: Collection[tuple[Commit, Place]]
+) -> dict[tuple[int, Place], bytes]:
+    """Returns versions as they were just before their writers' commits, by the commit's position and the place.
+
+    Until the commit, no version that a transaction has written can be pruned.
+    """
+    xids, found = {commit.lsn: commit.xid for commit, _ in wanted}, dict[tuple[int, Place], bytes]()
+
+    async def read(block: Sequence[tuple[int, Place]]) -> None:
+        lsn, first = block[0]
+        where = {"database": database, "file": first.file, "block": first.block, "lsn": written(lsn)}
+        items = [place.item for _, place in block]
+        replies = await asyncio.gather(
+            *(servers.ask(name, _Tuples, ask="tuples", **where, items=items, containing=()) for name in servers.names)
+        )
+        if len(versions := [it for reply in replies for it in reply.tuples]) != len(block):
+            raise Unreadable(f"the page servers lack rows that transaction {xids[lsn]} has written")
+        found.update(zip(block, versions, strict=True))
+
+    places = sorted({(commit.lsn, place) for commit, place in wanted})
+    blocks = (list(block) for _, block in groupby(places, lambda it: (it[0], it[1][:2])))
     for some in batched(blocks, _LOOKUPS_MAX, strict=False):
         await asyncio.gather(*map(read, some))
         servers.forget("tuples")
-    return successors
+    return found

@@ -330,11 +330,14 @@ def _trace(
     reverts = {(it.relation, xid): parse_lsn(it.commit_lsn) for it in notes for xid in it.writers}
     standing = (it for it in notes if latest_note(notes, it.transaction, it.relation) is it)
     reverts |= {(it.relation, it.transaction): parse_lsn(it.commit_lsn) for it in standing}
+    undone = (
+        {xid for _, xid in reverts} | {it.by_transaction for it in notes} | {it.timeline.end.xid for it in mistakes}
+    )
     for number, (mistake, stage) in enumerate(zip(mistakes, stages, strict=True)):
         later = {it.timeline.end.lsn: it.plan for it in mistakes[:number]}
         person, superuser, live, seconds = present.person, present.superuser, present.live, present.choices.seconds
         Tracer(person, mistake.timeline, superuser, live, reverts, later, seconds).trace(stage.plan)
-        find_heirs(lineage, superuser, live, stage.plan, mistake.timeline.end.lsn)
+        find_heirs(lineage, superuser, live, stage.plan, mistake.timeline.end.lsn, undone=undone)
 
 
 def _empty_outcome(mistakes: Sequence[Mistake], choices: Choices) -> Outcome:
