@@ -176,7 +176,7 @@ def test_the_status_names_the_holders_of_deleted_data() -> None:
 
     history, named, backups = world.status.deleted_data_in
 
-    assert history == "the history (7 days; 28 days within the last 1Gi of WAL)"
+    assert history == "the history (7 days, or up to 28 days until 1Gi of WAL has followed)"
     assert named.startswith("branch preview")
     assert backups.startswith("the backups in s3://")
     assert branch.status.deleted_data_in[1:] == ("what this branch got from demo, until the branch is deleted",)

@@ -83,7 +83,7 @@ pub fn advice(message: &str, user: &BTreeMap<String, String>, files: &[String]) 
 }
 
 fn advice_on(word: &str, user: &BTreeMap<String, String>, files: &[String]) -> Option<String> {
-    const PLACE: &str = "spec.postgres.parameters of the manifest ([postgres.parameters] of compute.toml)";
+    const PLACE: &str = "spec.postgres.parameters of the manifest";
     let is_meant = |name: &str, value: &str| {
         name.eq_ignore_ascii_case(word) || value.split(',').any(|part| part.trim().trim_matches('"') == word)
     };

@@ -733,7 +733,13 @@ def _operations(on: _Platform) -> list[Verb]:
             _TIMEOUT,
             branches=False,
         ),
-        on.verb("fence", "verbs.fence:fence", "Stop all writes, until `fence --release`", release, branches=False),
+        on.verb(
+            "fence",
+            "verbs.fence:fence",
+            "Stop all writes, until `fence --release`; empties unlogged tables, as a crash does",
+            release,
+            branches=False,
+        ),
         on.verb(
             "drill",
             "verbs.drill.exercise:drill",

@@ -19,7 +19,8 @@ def note_holders(draft: Draft) -> None:
         return
     retention, keeps = draft.spec.retention, history.keeps
     if (retention.history or HISTORY_MS_DEFAULT) < HISTORY_SIZE_MS_MAX:
-        keeps += f"; {spell_duration(HISTORY_SIZE_MS_MAX)} within the last {format_size(retention.history_size)} of WAL"
+        longest, size = spell_duration(HISTORY_SIZE_MS_MAX), format_size(retention.history_size)
+        keeps += f", or up to {longest} until {size} of WAL has followed"
     draft.note(deleted_data_in=(f"the history ({keeps})", *_holders(draft)))
 
 
