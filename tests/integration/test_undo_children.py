@@ -156,10 +156,18 @@ def test_key_that_another_child_has_taken_is_a_conflict(lakebase: LocalLakebase,
     xid = commit(app, "DELETE FROM keyed; DELETE FROM notes; DELETE FROM logs WHERE tenant_id = 7; DELETE FROM parted")
     commit(app, "INSERT INTO keyed_2 VALUES (1, 8); INSERT INTO notes_2 VALUES (1, 8)")
     commit(app, "INSERT INTO logs_1 VALUES (3, 8); INSERT INTO parted VALUES (1, 8)")
+    commit(app, "INSERT INTO notes_1 VALUES (1, 9)")
 
-    stored(lakebase).command("revert", xid, "--apply", "--skip-conflicts")
+    # The rows then come from the preview's branch, which has the present.
+    stored(lakebase).command("revert", xid)
+    lakebase.command("revert", xid, "--apply", "--skip-conflicts")
 
-    assert pairs(app, "keyed", "notes", "parted", "logs") == [*["1:8 2:7"] * 3, "1:7 1:8 2:8 2:8 3:8"]
+    assert pairs(app, "keyed", "notes", "parted", "logs") == [
+        "1:8 2:7",
+        "1:8 1:9 2:7",
+        "1:8 2:7",
+        "1:7 1:8 2:8 2:8 3:8",
+    ]
     commit(app, "DROP TABLE hyper; DROP SCHEMA reused CASCADE")
 
 

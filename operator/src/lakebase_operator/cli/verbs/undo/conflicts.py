@@ -8,11 +8,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
-from lakebase_operator.cli.verbs.undo.steps import Steps, equal, linear_joins
+from lakebase_operator.cli.verbs.undo.steps import Rows, Steps, equal, linear_joins
 from lakebase_operator.cli.verbs.undo.tables import FamilyKey, ForeignKey, descendants, text_of
 from lakebase_operator.postgres.psql import Session, literal
 from lakebase_operator.user_messages import CommandFailed
 
+TWINS = 'family text, key text COLLATE "C"'
 _ROUNDS_MAX = 100
 """A step that is left out can stand in the way of others. After this many rounds of that, the command refuses."""
 _ROUNDS_PER_CHAIN = 4
@@ -53,20 +54,10 @@ def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignK
     )
 
 
-def note_twins(live: Session, plan: Sequence[Steps], past: Session) -> None:
-    """Notes the keys that several children had in the past, and so may have again. Call it before `mark_conflicts`.
-
-    That reads all children, so it is done only if a key is taken now. For a key that is taken later, the step has a conflict.
-    """
-    live.run('CREATE TEMP TABLE IF NOT EXISTS twins (family text, key text COLLATE "C")')
-    noted: set[str] = set()
-    for steps in plan:
-        if not (key := steps.family_key) or key.is_declared or (family := _family(steps, key)) in noted:
-            continue
-        with linear_joins(live):
-            if not live.holds(f"EXISTS (SELECT FROM {steps.name} s WHERE {_is_reused(plan, steps, key)})"):
-                continue
-        noted.add(family)
+def find_twins(past: Session, plan: Sequence[Steps]) -> Rows:
+    """Returns a query with the columns of `TWINS`: the keys that several children had, and so may have again."""
+    queries = ["SELECT '' AS family, '' AS key WHERE false"]
+    for family, (steps, key) in {_family(*it): it for it in _undeclared_keys(plan)}.items():
         columns = key.unique.columns
         children = past.texts(f"""
             SELECT oid::regclass FROM pg_class c
@@ -76,8 +67,27 @@ def note_twins(live: Session, plan: Sequence[Steps], past: Session) -> None:
         """)
         text = f'{text_of("t", columns)} COLLATE "C"'
         if keys := " UNION ALL ".join(f"SELECT {text} AS key FROM ONLY {it} t" for it in children):
-            twins = f"SELECT {literal(family)}, key FROM ({keys}) AS keys GROUP BY key HAVING count(*) > 1"
-            copy_rows(past, twins, live, "pg_temp.twins")
+            queries.append(f"SELECT {literal(family)}, key FROM ({keys}) AS keys GROUP BY key HAVING count(*) > 1")
+    return Rows(past, " UNION ALL ".join(queries))
+
+
+def note_twins(live: Session, plan: Sequence[Steps], twins: Rows) -> None:
+    """Copies the result of `find_twins`. Call it before `mark_conflicts`.
+
+    That may read all children, so it is done only if a key is taken now. For a key that is taken later, the step has a conflict.
+    """
+    live.run(f"CREATE TEMP TABLE IF NOT EXISTS twins ({TWINS})")
+    with linear_joins(live):
+        is_needed = any(
+            live.holds(f"EXISTS (SELECT FROM {steps.name} s WHERE {_is_reused(plan, steps, key)})")
+            for steps, key in _undeclared_keys(plan)
+        )
+    if is_needed:
+        copy_rows(twins.session, twins.query, live, "pg_temp.twins")
+
+
+def _undeclared_keys(plan: Sequence[Steps]) -> list[tuple[Steps, FamilyKey]]:
+    return [(steps, key) for steps in plan if (key := steps.family_key) and not key.is_declared]
 
 
 def mark_refused(live: Session, refusals: Sequence[Refusal]) -> None:

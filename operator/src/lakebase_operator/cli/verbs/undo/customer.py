@@ -17,7 +17,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.undo.changes import adopt_labels
 from lakebase_operator.cli.verbs.undo.choices import Choices
-from lakebase_operator.cli.verbs.undo.conflicts import note_twins
+from lakebase_operator.cli.verbs.undo.conflicts import find_twins, note_twins
 from lakebase_operator.cli.verbs.undo.customer_rows import CustomerRows
 from lakebase_operator.cli.verbs.undo.customer_scope import Prober, Schema, Scope, find_scope, read_schema
 from lakebase_operator.cli.verbs.undo.effect import Effect, explained
@@ -284,7 +284,7 @@ def _load(present: Present, plan: Sequence[Steps], olds: CustomerRows, news: Cus
         with present.working_on(steps, "reading"):
             fetch_rows(present.live, steps, olds.rows(steps), news.rows(steps))
             pair_rows(present.live, steps)
-    note_twins(present.live, plan, olds.session)
+    note_twins(present.live, plan, find_twins(olds.session, plan))
     return [steps for steps in plan if present.live.holds(f"EXISTS (TABLE {steps.name})")]
 
 

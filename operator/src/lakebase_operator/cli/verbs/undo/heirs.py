@@ -3,7 +3,6 @@
 The WAL leads up to a snapshot, which the command then holds. So no newer version is pruned, and `currtid2` finds the rest.
 """
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 
 from lakebase_operator.cli.verbs.history_key import read_layouts, stored_values
@@ -75,13 +74,7 @@ def _follow(
     """
     database, updates = database_oid(superuser), list[Update]()
     rows, removers = follow(only_in(transactions, {steps.table.file}), database, places, updates=updates)
-    # The present row shows what an only update has changed.
-    counts = Counter(origin for update in updates for origin in update.origins)
-    doubtful = [
-        update
-        for update in updates
-        if any(counts[origin] > 1 for origin in update.origins) and update.transaction.commit.xid not in undone
-    ]
+    doubtful = [update for update in updates if update.transaction.commit.xid not in undone]
     layout, numbers = read_layouts(superuser, steps.table.oid)[steps.table.oid], {it.number for it in steps.reverted}
     names = [it.name for it in layout if it.number in numbers]
     changing = find_changing(doubtful, database, lambda row: list(map(stored_values(row, layout).get, names)))

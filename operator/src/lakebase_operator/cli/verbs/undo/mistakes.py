@@ -55,6 +55,8 @@ class Mistake:
     plan: Sequence[Steps]
     rows: Mapping[Steps, tuple[Rows, Rows]]
     """Before and after the transaction."""
+    twins: Rows
+    """`conflicts.find_twins` before the transaction."""
 
 
 def search_branches(

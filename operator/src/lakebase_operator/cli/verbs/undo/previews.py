@@ -14,6 +14,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from lakebase_operator import naming
 from lakebase_operator.cli.target import Target
+from lakebase_operator.cli.verbs.undo.conflicts import TWINS
 from lakebase_operator.cli.verbs.undo.mistakes import Findings, Mistake
 from lakebase_operator.cli.verbs.undo.past import Declared, ThrowAways
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, copy_rows, open_schema
@@ -27,7 +28,7 @@ KEPT_MINUTES = 15
 """From the end of the last command that has used the branch."""
 _KEPT_MAX = 3
 """A further preview deletes the branch of the oldest."""
-_VERSION = 2
+_VERSION = 3
 """Of what a branch keeps. A command of another version does not find the branch."""
 
 
@@ -54,6 +55,10 @@ class KeptPreview:
         if _form(superuser, plans) != self.form:
             return None
         return [{steps: _kept_rows(self.session, _schema(self.branch), steps) for steps in plan} for plan in plans]
+
+    def twins(self, timeline: Timeline) -> Rows:
+        """Returns a `Mistake.twins`."""
+        return Rows(self.session, f"TABLE {_twins(_schema(self.branch), timeline)}")
 
 
 def preview_mark(target: Target, timelines: Sequence[Timeline], excepted: Sequence[str]) -> dict[str, str]:
@@ -91,7 +96,11 @@ def set_aside(superuser: Session, mistake: Mistake, branch: Declared | None) -> 
         for source, table in zip(sources, _tables(schema, steps), strict=True):
             superuser.run(f"CREATE TABLE {table} ({IMAGES})")
             copy_rows(source.session, source.query, superuser, table)
-    return replace(mistake, rows={steps: _kept_rows(superuser, schema, steps) for steps in mistake.plan})
+    twins = _twins(schema, mistake.timeline)
+    superuser.run(f"CREATE TABLE {twins} ({TWINS})")
+    copy_rows(mistake.twins.session, mistake.twins.query, superuser, twins)
+    rows = {steps: _kept_rows(superuser, schema, steps) for steps in mistake.plan}
+    return replace(mistake, rows=rows, twins=Rows(superuser, f"TABLE {twins}"))
 
 
 def keep_preview(
@@ -127,6 +136,10 @@ def _schema(branch: Declared) -> str:
 
 def _tables(schema: str, steps: Steps) -> tuple[str, str]:
     return f"{schema}.olds_{steps.number}", f"{schema}.news_{steps.number}"
+
+
+def _twins(schema: str, timeline: Timeline) -> str:
+    return f"{schema}.twins_{timeline.end.lsn}"
 
 
 def _kept_rows(session: Session, schema: str, steps: Steps) -> tuple[Rows, Rows]:

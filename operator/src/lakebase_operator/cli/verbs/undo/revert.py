@@ -203,7 +203,8 @@ class _Search:
         plans = [self._plan(stage, findings) for stage, findings in enumerate(kept.findings)]
         if (rows := kept.rows(superuser, plans)) is None:
             return None
-        mistakes = list(map(Mistake, self.timelines, kept.findings, plans, rows, strict=True))
+        twins = [kept.twins(it) for it in self.timelines]
+        mistakes = list(map(Mistake, self.timelines, kept.findings, plans, rows, twins, strict=True))
         return [set_aside(superuser, it, self.own) for it in mistakes] if self.own else mistakes
 
     def in_past(self) -> list[Mistake]:
@@ -239,7 +240,9 @@ class _Search:
         plan = self._plan(stage, findings)
         for shell in shells if plan else ():
             adopt_labels(self.superuser(findings), shell, findings.database)
-        return Mistake(timeline, findings, plan, rows_in_branches(changes, plan))
+        return Mistake(
+            timeline, findings, plan, rows_in_branches(changes, plan), conflicts.find_twins(changes.before, plan)
+        )
 
     def _plan(self, stage: int, findings: Findings) -> list[Steps]:
         subject = f"transaction {self.timelines[stage].end.xid}" if len(self.timelines) > 1 else "the transaction"
@@ -285,7 +288,7 @@ def _load(
                     live, steps, it.table.name, has_lost=it.has_lost, has_gained=it.has_gained
                 )
         if plan := [it for it in mistake.plan if live.holds(f"EXISTS (TABLE {it.name})")]:
-            conflicts.note_twins(live, plan, mistake.rows[plan[0]][0].session)
+            conflicts.note_twins(live, plan, mistake.twins)
         stages.append(Stage(plan, own))
         by = max(earlier, key=notes.index).by_transaction if earlier else None
         if not stages[-1].plan:
