@@ -168,7 +168,9 @@ def test_the_documented_imports_and_exports_work() -> None:
     """
     load, _on_kubernetes = commands("docs/guides/import.md", "Load a dump")
     dump, _on_kubernetes = commands("docs/guides/export.md", "Dump a database")
-    bring_in, take_out, from_storage_alone = commands("docs/reference/import-export.md")
+    (bring_in,) = commands("docs/guides/import.md", "Import")
+    (take_out,) = commands("docs/guides/export.md", "Export")
+    (from_storage_alone,) = commands("docs/guides/export.md", "From object storage alone")
     (remove,) = commands("docs/operations/object-storage.md", "Removing a lakebase's objects")
     (read_own_write,) = blocks(TOP / "docs/guides/read-replicas.md", "sql")
     # The script connects the documents' commands, so that all of them use one lakebase.

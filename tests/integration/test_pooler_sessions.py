@@ -499,4 +499,4 @@ def test_engine_pooler_and_manual_list_the_same_settings() -> None:
     known = re.findall(r'c"(\w+)"', (top / "engine/crates/vfs/src/pooled/switch.rs").read_text())
     assert set(known) == {*SETTINGS, "session_authorization"}
     assert f"PARTS: usize = {TYPE_PARTS};" in (top / "engine/crates/vfs/src/pooled/statements.rs").read_text()
-    assert [name for name in SETTINGS if f"`{name}`" not in (top / "docs/reference/pooler.md").read_text()] == []
+    assert [name for name in SETTINGS if f"`{name}`" not in (top / "docs/guides/pooler.md").read_text()] == []
