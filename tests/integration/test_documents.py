@@ -168,8 +168,8 @@ def test_the_documented_imports_and_exports_work() -> None:
     """
     load, _on_kubernetes = commands("docs/guides/import.md", "Load a dump")
     dump, _on_kubernetes = commands("docs/guides/export.md", "Dump a database")
-    (bring_in,) = commands("docs/guides/import.md", "Import")
-    (take_out,) = commands("docs/guides/export.md", "Export")
+    (bring_in,) = commands("docs/guides/import.md", "Import without an operator")
+    (take_out,) = commands("docs/guides/export.md", "Export without an operator")
     (from_storage_alone,) = commands("docs/guides/export.md", "From object storage alone")
     (remove,) = commands("docs/operations/object-storage.md", "Removing a lakebase's objects")
     (read_own_write,) = blocks(TOP / "docs/guides/read-replicas.md", "sql")
