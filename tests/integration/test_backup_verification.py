@@ -242,7 +242,9 @@ def test_mistakes_are_named(site: Site) -> None:
     assert "no_such_library" in site.failure(site.verification("--parameter=shared_preload_libraries=no_such_library"))
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["SIGTERM", "SIGKILL"])
+@pytest.mark.parametrize(
+    "number", [pytest.param(signal.SIGTERM, marks=pytest.mark.soak), signal.SIGKILL], ids=["SIGTERM", "SIGKILL"]
+)
 def test_all_processes_end_with_the_verification(site: Site, number: signal.Signals) -> None:
     """Regression: an agent that ran as root lost its parent-death signal, and outlived the verification with its PostgreSQL."""
     verification = site.verification(sql="select pg_sleep(600)")

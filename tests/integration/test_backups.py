@@ -25,7 +25,7 @@ from lakebase_testing.waiting import wait_for
 
 SETTINGS = PageServiceSettings(shards=2, stripe_blocks=16, freeze_interval="10min")
 DIGEST = "select count(*) || ' ' || sum(hashtext(id || note)) from notes"
-KILLS = 100 if IS_SOAK else 20
+KILLS = 100 if IS_SOAK else 10
 AT_ONCE = 10
 DENIED, NO_BACKUP = 77, 66
 

@@ -78,6 +78,7 @@ def test_frozen_operator_gives_the_client_a_sentence(lakebase: LocalLakebase) ->
         procfs.send(operator, signal.SIGCONT)
 
 
+@pytest.mark.soak
 @pytest.mark.promise("A branch sleeps and wakes on its own, and leaves its lakebase asleep")
 def test_branch_of_a_sleeping_lakebase_sleeps_and_wakes(lakebase: LocalLakebase) -> None:
     """Regression: the branch could not inherit `sleepAfter`, and never started."""
@@ -159,6 +160,7 @@ def test_monitoring_role_does_not_keep_it_awake(lakebase: LocalLakebase) -> None
 
 
 @pytest.mark.promise("An idle lakebase sleeps without computes, and a client wakes it with all its rows")
+@pytest.mark.promise("A branch sleeps and wakes on its own, and leaves its lakebase asleep")
 @pytest.mark.promise("A clean stop or a sleep skips no values of sequences")
 @pytest.mark.promise("Page servers sleep, too, and every row comes back from object storage")
 def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase: LocalLakebase) -> None:
@@ -173,6 +175,7 @@ def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase:
         connection.execute("drop table dropped")
         connection.execute("create sequence ids; select nextval('ids')")
         last_segment = number(connection, WAL_SEGMENT)
+    asleep = lakebase.wait_asleep()
     branch = lakebase.branch("deep")
     with psycopg.connect(branch.dsn(), autocommit=True) as connection:
         connection.execute("create table own as select 'of the branch' as note")
@@ -185,6 +188,7 @@ def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase:
     wait_stopped()
     before = lakebase.status()
     assert (before.phase, branch.status().phase, branch.status().is_storage_asleep) == ("Asleep", "Asleep", True)
+    assert before.term == asleep.term
     assert "dropped" in lakebase.command("history").stdout
     with psycopg.connect(branch.dsn()) as connection:
         assert connection.execute("table own").fetchall() == [("of the branch",)]

@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from lakebase_operator.naming import page_server
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.local import LocalBranch, LocalLakebase
 from lakebase_testing.postgres import value
 from lakebase_testing.waiting import wait_for
@@ -31,11 +32,12 @@ def lakebase() -> Iterator[LocalLakebase]:
 
 @pytest.fixture(scope="module")
 def branches(lakebase: LocalLakebase) -> dict[str, LocalBranch]:
-    """By what `_SUM` gives: one with only its parent's pages, and one that has changed half of the rows."""
-    untouched, changed = lakebase.branch("untouched"), lakebase.branch("changed")
+    """By what `_SUM` gives: one that has changed half of the rows, and in a soak run one with only its parent's pages."""
+    untouched = {f"{ROWS} first first": lakebase.branch("untouched")} if IS_SOAK else {}
+    changed = lakebase.branch("changed")
     with changed.connect() as connection:
         connection.execute("update notes set note = 'own' where n > %s", [ROWS // 2])
-    return {f"{ROWS} first first": untouched, f"{ROWS} first own": changed}
+    return untouched | {f"{ROWS} first own": changed}
 
 
 def answer(database: LocalLakebase | LocalBranch) -> object:
