@@ -449,7 +449,9 @@ def test_locked_index_does_not_stop_replay(world: Scene) -> None:
     world.check("t")
 
 
-@pytest.mark.parametrize(("old", "new"), [(b"{", b""), (b'"', b"\xff"), (b'"resume":', b'"resume":9')])
+@pytest.mark.parametrize(
+    ("old", "new"), [pytest.param(b"{", b"", marks=pytest.mark.soak), (b'"', b"\xff"), (b'"resume":', b'"resume":9')]
+)
 def test_damaged_progress_file_is_written_again(world: Scene, old: bytes, new: bytes) -> None:
     """Regression: it stopped all tables until somebody deleted it, and with a wrong digit the mirror skipped changes."""
     world.check("t")
@@ -479,7 +481,7 @@ def test_wrong_digit_in_a_tables_cursor_skips_no_change(world: Scene) -> None:
     world.check("t")
 
 
-@pytest.mark.parametrize("damage", ["emptied", "cut short", "a wrong bit"])
+@pytest.mark.parametrize("damage", [pytest.param("emptied", marks=pytest.mark.soak), "cut short", "a wrong bit"])
 def test_damaged_data_file_is_replaced_by_the_next_process(world: Scene, damage: str) -> None:
     """Regression: a short file counted as an outage of the store, and stopped its table for ever."""
     world.check("t")

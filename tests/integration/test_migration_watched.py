@@ -118,6 +118,10 @@ def test_a_branch_is_the_rehearsal_and_a_restore_ends_the_migration(lakebase: Lo
     """
     with cleared(lakebase), source(TESTED_MAJOR, SMALL) as old:
         migrate(lakebase, "start", "--from", old.url)
+        if not IS_SOAK:
+            # A new operator looks for migrations at once, a running one only every 30 s.
+            lakebase.kill("operator")
+            lakebase.wait_status("the migration", lambda it: it.migrations)
         # No command runs, so the next primary gets the source's password from the operator.
         primary = lakebase.status().primary
         killed = lakebase.kill(primary).pid
