@@ -59,6 +59,7 @@ def test_an_idle_lakebase_is_not_written_even_by_a_restarted_operator(
     before, present = simulation.proxy.written_at, lakebase.pods()
 
     assert operator.process.stop() == 0
+    assert api_server.leader() != operator.name, "a standby would have to wait for the lease to run out"
     operator.process.start()
     api_server.wait_leader(operator.name)
     hold(_QUIET_SECONDS)
@@ -319,7 +320,9 @@ def requesting(cpu: str) -> Document:
             id="400 of a quantity",
             marks=pytest.mark.soak,
         ),
-        pytest.param({"metadata": {"labels": {"team": "a b"}}}, "a valid label must be", id="422"),
+        pytest.param(
+            {"metadata": {"labels": {"team": "a b"}}}, "a valid label must be", id="422", marks=pytest.mark.soak
+        ),
         pytest.param(
             {"spec": {"priorityClassName": "none-such"}},
             "no PriorityClass with name none-such",

@@ -47,7 +47,7 @@ def wait_following(operator: OperatorProcess, since: int) -> None:
     [
         pytest.param(409, 5, id="conflicts", marks=pytest.mark.soak),
         pytest.param(429, 5, id="too many requests", marks=pytest.mark.soak),
-        pytest.param(500, 5, id="errors"),
+        pytest.param(500, 5, id="errors", marks=pytest.mark.soak),
         # Longer than the operator's request timeout.
         pytest.param(SILENT, 12, id="silence"),
     ],
@@ -196,6 +196,7 @@ def test_the_lease_has_the_priority_of_kubernetes_own_leaders(api_server: ApiSer
     wait_for("requests for the lease are counted apart", has_it, 60)
 
 
+@pytest.mark.soak
 @pytest.mark.promise("A new or restarted operator restarts no member")
 def test_a_leader_that_is_asked_to_end_hands_over_at_once(
     lakebase: Lakebase, api_server: ApiServer, replicas: Replicas

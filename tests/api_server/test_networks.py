@@ -66,7 +66,7 @@ def fail_over(lakebase: Lakebase, simulation: Simulation) -> None:
 
 
 @pytest.mark.promise("Services follow a failover on clusters with IPv6 or with both families")
-@on_clusters(_DUAL_STACK, "IPv6")
+@on_clusters(_DUAL_STACK)
 def test_endpoints_have_the_clusters_first_family_and_follow_a_failover(
     lakebase: Lakebase, simulation: Simulation, operator: OperatorProcess, families: Families
 ) -> None:
@@ -103,8 +103,32 @@ def test_dual_stack_can_be_switched_on_and_off(lakebase: Lakebase, simulation: S
     assert (lakebase.pods("safekeeper"), lakebase.pods("pageserver")) == storage
 
 
+@pytest.mark.promise("A Service that the API server refuses is named, and holds no failover up")
+def test_refused_service_is_named_and_holds_no_failover_up(
+    lakebase: Lakebase, simulation: Simulation, families: Families
+) -> None:
+    """A quota refuses it here, which needs no cluster with other families."""
+    namespace, quota = lakebase.namespace, ("quota", "no-load-balancers")
+    namespace.kubectl("create", *quota, "--hard=services.loadbalancers=0")
+    try:
+        wait_for("the quota counts", lambda: namespace.kubectl("get", *quota, "-o", "jsonpath={.status.used}"), 60)
+
+        lakebase.change(services={"rw": {"type": "LoadBalancer"}})
+
+        wait_for("the refusal", lambda: "exceeded quota" in str(lakebase.status()), 60, lambda: str(lakebase.status()))
+        fail_over(lakebase, simulation)
+        wanted = [(families[0], [read(lakebase, "pod", lakebase.primary())["status"]["podIP"]])]
+        wait_for("the endpoint to follow", lambda: slices_of(lakebase, "demo-rw") == wanted, 60)
+    finally:
+        lakebase.change(services=None)
+        namespace.kubectl("delete", *quota)
+    wait_led(lakebase, families[:1])
+
+
+@pytest.mark.soak
 @pytest.mark.promise("Services follow a failover on clusters with IPv6 or with both families")
-@on_clusters("IPv6")
+@pytest.mark.promise("A Service that the API server refuses is named, and holds no failover up")
+@on_clusters()
 def test_required_dual_stack_is_met_or_named_and_holds_no_failover_up(
     lakebase: Lakebase, simulation: Simulation, families: Families
 ) -> None:

@@ -69,7 +69,7 @@ def test_soak_years(run: Commands) -> None:
 
 
 def test_soak_api_server(run: Commands) -> None:
-    """A hundred lakebases, and fifty branches. It needs root, so it runs only when it is named."""
+    """A hundred lakebases, fifty branches, IPv6 and further faults. It needs root, so it runs only when it is named."""
     run.pytest("tests/api_server -m soak", before="scripts/kubernetes;")
 
 

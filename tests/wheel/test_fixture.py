@@ -162,6 +162,8 @@ def test_a_run_without_a_seed_cleans_up_after_a_killed_one(projects: Projects) -
     assert projects.ask_lakebase("SELECT nextval('visits_id_seq'); DROP TABLE visits, cache") == "2"
 
 
+@pytest.mark.soak
+@pytest.mark.promise("The fixture lakebase_branch gives each test a fresh branch of one seed")
 def test_the_fixture_depends_on_nothing_that_tests_replace(projects: Projects) -> None:
     """Regression: after a test with a frozen clock, the branches of other tests had expired. Without sockets, there were none."""
     # Without `--lakebase`, it finds the lakebase in the directory above.
@@ -226,6 +228,7 @@ def test_the_recipe_for_django(projects: Projects) -> None:
     assert " 8 passed, 1 xfailed" in said
 
 
+@pytest.mark.soak
 @pytest.mark.promise("The recipes for Django and SQLAlchemy run tests on branches, and never reach the lakebase")
 def test_the_recipe_for_sqlalchemy_and_alembic(projects: Projects) -> None:
     """The application's engine, which `env.py` uses too, names the lakebase itself."""
