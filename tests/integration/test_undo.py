@@ -13,7 +13,7 @@ from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.verbs.history import search
 from lakebase_operator.platform.history.servers import written
 from lakebase_operator.platform.history.xid_and_restore_point import find_commit
-from lakebase_testing.environment import environment
+from lakebase_testing.environment import IS_SOAK, environment
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number, value
 from lakebase_testing.shell import typed
@@ -340,9 +340,17 @@ def all_rows(connection: Connection) -> dict[object, list[tuple[object, ...]]]:
     return {table: rows(connection, f"SELECT t::text FROM {table} t ORDER BY 1") for (table,) in tables}
 
 
+def rehearse(lakebase: LocalLakebase, *arguments: str) -> list[str]:
+    """Returns the JSON of a revert's preview and of the revert itself, both on a branch."""
+    branch = lakebase.branch("rehearsal")
+    told = [branch.command("revert", *arguments, *applying, "--json").stdout for applying in ((), ("--apply",))]
+    lakebase.command("branch", "--name", "rehearsal", "--delete")
+    return told
+
+
 def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: LocalLakebase, app: Connection) -> None:
     """The preview and a rehearsal on a branch find the same as the revert, and neither commits anything to the lakebase.
-    The statements of `--sql` have the same result, too.
+    The statements of `--sql` have the same result, too. Only `make soak` rehearses: `test_undo_search.py` reverts on branches.
 
     Regressions: each of these tables failed the whole revert, or got wrong values. The records stopped logical subscribers.
     A restarted sequence handed out the numbers of restored rows again.
@@ -356,10 +364,9 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
     with superuser(lakebase) as admin:
         commit(admin, "CREATE PUBLICATION everything FOR ALL TABLES")
         admin.execute("SELECT pg_create_logical_replication_slot('decoded', 'test_decoding', temporary => true)")
-        rehearsal = stored(lakebase).branch("rehearsal")
-        previewed = rehearsal.command("revert", *arguments, "--json").stdout
-        rehearsed = rehearsal.command("revert", *arguments, "--apply", "--json").stdout
-        lakebase.command("branch", "--name", "rehearsal", "--delete")
+        stored(lakebase)
+        trials = rehearse(lakebase, *arguments) if IS_SOAK else []
+        trials.append(lakebase.command("revert", *arguments, "--json").stdout)
         statements = lakebase.command("revert", *arguments, "--sql").stdout
         assert (
             rows(
@@ -398,7 +405,7 @@ def test_only_rows_with_a_conflict_stay_and_no_record_is_published(lakebase: Loc
             *((f"({n},{n})", "another row has its value in public.queue_pos_key") for n in range(1, 201)),
         },
     }
-    assert conflicts_of(previewed) == conflicts_of(rehearsed) == expected
+    assert list(map(conflicts_of, trials)) == [expected] * len(trials)
     listed = rows(app, f"SELECT table_name, before, reason FROM recovered_{xid}.conflicts")
     assert set(listed) == {(table, *row) for table, found in expected.items() for row in found}
     assert "\n    (30) deleted: new row for relation" in told

@@ -674,9 +674,13 @@ def test_customer_of_pagila_goes_back_while_others_rent(lakebase: LocalLakebase,
         assert set(re.findall(r"public\.\w+", left_out)) == unpartitioned | {"public.rental_by_category"}
 
 
+@pytest.mark.soak
 @pytest.mark.promise("The commands of the manual work as they are written")
 def test_the_guide_works_as_typed(lakebase: LocalLakebase, app: Connection, tmp_path: Path) -> None:
-    """Runs every block of docs/guides/undo.md with other transaction IDs, and pastes the statements that its outputs show."""
+    """Runs every block of docs/guides/undo.md with other transaction IDs, and pastes the statements that its outputs show.
+
+    In `make test-all`, the other tests of `test_undo*.py` have the same commands.
+    """
     began = str(value(app, "SELECT pg_current_wal_insert_lsn()::text"))
     commit(
         app,

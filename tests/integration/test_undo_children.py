@@ -12,7 +12,7 @@ from psycopg import Connection
 
 from lakebase_operator.platform.local.added_extensions import VARIABLE
 from lakebase_testing import drawn_children
-from lakebase_testing.environment import TESTED_MAJOR, fetched_extensions, scratch
+from lakebase_testing.environment import IS_SOAK, TESTED_MAJOR, fetched_extensions, scratch
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import StockServer, value
 from lakebase_testing.stock_twin import in_lakebase, stock_server
@@ -249,18 +249,23 @@ def test_dropped_chunks_and_hypertables_come_back(lakebase: LocalLakebase, app: 
 
 
 def test_temporary_branch_shows_the_jobs_as_they_were(lakebase: LocalLakebase, app: Connection) -> None:
-    """Yet no scheduler runs there. Regression: each branch made the jobs inactive, which hid a transaction that did the same."""
+    """Yet no scheduler runs there. Regression: each branch made the jobs inactive, which hid a transaction that did the same.
+
+    Only `make soak` tries to revert that transaction: `test_undo.py` has the same refusal for the jobs of pg_cron.
+    """
     with superuser(lakebase) as connection:
         jobs = value(connection, "SELECT oid::regclass::text FROM pg_class WHERE relname = 'bgw_job' AND relkind = 'r'")
         commit(connection, f"UPDATE {jobs} SET scheduled = true")
         xid = commit(connection, f"UPDATE {jobs} SET scheduled = false; UPDATE events SET note = 'wrong'")
     query = f"SELECT bool_and(scheduled), (SELECT count(*) FROM pg_stat_activity WHERE backend_type ~* 'timescale') FROM {jobs}"
 
-    refusal = stored(lakebase).command("revert", xid, "--apply", check=False).stderr
-    seen = lakebase.command("psql", "--superuser", "--before", xid, "-At", f"--command={query}").stdout
+    seen = stored(lakebase).command("psql", "--superuser", "--before", xid, "-At", f"--command={query}").stdout
 
-    assert f"completely:\n  {jobs}: the transaction changed timescaledb jobs, which cannot be reverted\nAdd" in refusal
     assert seen == "t|0\n"
+    if IS_SOAK:
+        refusal = lakebase.command("revert", xid, "--apply", check=False).stderr
+        cause = "the transaction changed timescaledb jobs, which cannot be reverted"
+        assert f"completely:\n  {jobs}: {cause}\nAdd" in refusal
     assert rows(app, "SELECT DISTINCT note FROM events") == [("wrong",)]
 
 
