@@ -119,6 +119,7 @@ def test_free_space_is_found_after_a_crash_some_time_after_a_checkpoint(shared: 
         assert_space_is_used_again(writer, blocks)
 
 
+@pytest.mark.soak
 @pytest.mark.promise("A new compute reuses the free space of tables")
 def test_free_space_is_found_although_the_page_server_dies_with_its_disk() -> None:
     """The page server loses the maps that came after its last layer. The agent sees a new connection, and hands in everything
@@ -455,7 +456,7 @@ def test_postgresql_ends_uncleanly_and_the_agent_starts_it_again(how: str) -> No
         writer = cluster.start_writer({"shared_buffers": "1MB"})
         with writer.connect() as connection:
             connection.execute("create table t (i int primary key, note text)")
-        for attempt in range(3 if IS_SOAK else 2):
+        for attempt in range(3 if IS_SOAK else 1):
             pid = cast("int", writer.status()["postgres_pid"])
             connection = writer.connect()
             first = attempt * 1000

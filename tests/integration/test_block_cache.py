@@ -14,6 +14,7 @@ import pytest
 
 from lakebase_testing.admin import Json
 from lakebase_testing.cluster import LocalCluster, Writer
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.faults import SmallDisk
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import number
@@ -48,7 +49,7 @@ def test_a_table_larger_than_the_cache_is_read_and_written() -> None:
             connection.execute("create table t (i int, note text) with (fillfactor = 10)")
             connection.execute("insert into t select i, repeat('x', 700) from generate_series(1, 8500) i")
             assert number(connection, "select pg_table_size('t')") > 4 * settings.cache_bytes
-            for step in range(1, 3):
+            for step in range(1, 3 if IS_SOAK else 2):
                 connection.execute("update t set i = i + 1 where i % 10 = 0")
                 assert number(connection, "select count(*) from t") == 8500
                 wait_for(
@@ -64,7 +65,7 @@ def test_more_files_than_the_block_map_has_room_for_are_read_and_written() -> No
 
     Page servers lag, so a block whose horizon was lost with its chunk would come back without its last change.
     """
-    tables, rounds = 300, 3
+    tables, rounds = 300, 3 if IS_SOAK else 2
     settings = PageServiceSettings(shards=1, block_map_bytes=64 << 10, ingest_delay_ms=50)
     parameters = {"shared_buffers": "1MB", "max_parallel_workers_per_gather": "0"}
     total = f"""select sum((xpath('//n/text()', query_to_xml('select sum(n) n from t' || i, false, true, '')))[1]::text::int)

@@ -127,10 +127,12 @@ def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
         assert nearest(first, indexed) == expected
         wait_for_a_job(first)
 
-        first.command("down")
-        first.up()
-        assert nearest(first, indexed) == expected
-        wait_for_a_job(first)
+        # The branch and the restored backup begin with cold starts, too.
+        if IS_SOAK:
+            first.command("down")
+            first.up()
+            assert nearest(first, indexed) == expected
+            wait_for_a_job(first)
 
         branch = first.branch("copy")
         assert nearest(branch, indexed) == expected

@@ -114,6 +114,7 @@ def test_hot_rows_are_local_on_the_next_primary_and_a_new_replica(change: str) -
         assert_new_replica_is_warm(cluster, new)
 
 
+@pytest.mark.soak
 @pytest.mark.promise("A new primary first fetches the blocks that the last one read most")
 def test_a_clean_stop_uploads_the_list() -> None:
     """A sleep or a switchover does not wait for the next regular upload."""

@@ -412,6 +412,7 @@ def test_who_may_connect_changes_without_a_restart(shared: LocalLakebase) -> Non
             connection.execute("select 1")
 
 
+@pytest.mark.soak
 @pytest.mark.promise("Settings that need no restart take effect in open sessions")
 def test_settings_that_postgresql_can_take_over_change_without_a_restart(shared: LocalLakebase) -> None:
     """`spec.postgres.parameters` of a running lakebase: the change also applies to open sessions. Then the test restores the old

@@ -26,6 +26,7 @@ from lakebase_operator.proxy.pgbouncer_supervisor import PgBouncer
 from lakebase_operator.proxy.startup_packet import PROBE, startup_packet
 from lakebase_operator.resources.site import Port, Role
 from lakebase_testing.certificates import Authority
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.pod_proxies import IDENTITY, Member, Scene, succeeds
 from lakebase_testing.postgres import value
 from lakebase_testing.process import freeze_all, thaw_all
@@ -87,7 +88,7 @@ def test_restarts_behind_a_pause_fail_no_client(scene: Scene, pooler: Member) ->
     with ThreadPoolExecutor() as threads:
         clients = [threads.submit(work, client) for client in range(4)]
         try:
-            for _ in range(3):
+            for _ in range(3 if IS_SOAK else 1):
                 wait_for_commits()
                 wait_for("the pause", lambda: pooler.pause("restart").state is PoolerState.PAUSED)
                 scene.server.stop()

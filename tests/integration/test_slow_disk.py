@@ -12,7 +12,7 @@ import pytest
 from lakebase_testing import procfs
 from lakebase_testing.block_comparison import assert_replica_has_the_blocks
 from lakebase_testing.cluster import Writer
-from lakebase_testing.environment import is_root
+from lakebase_testing.environment import IS_SOAK, is_root
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, number, vacuum_deleted, value
 from lakebase_testing.replicas import followed
@@ -55,12 +55,13 @@ def bytes_on_disk(writer: Writer) -> int:
 @pytest.mark.promise("A slow disk gets no pages that page servers have, and every read gets the newest version")
 def test_dropped_pages_are_read_as_they_were_written(shared: SharedCluster) -> None:
     """The files keep older versions. Pages of unlogged tables, and command ids of open transactions, are in no WAL."""
+    rounds = 2 if IS_SOAK else 1
     with shared.turn():
         primary, replica = shared.primary(), shared.start_replica()
         with primary.connect() as connection:
             for table, kind in (("logged", ""), ("volatile", "unlogged")):
                 fill(connection, table, kind)
-                for _ in range(2):
+                for _ in range(rounds):
                     change_scattered_rows(connection, table)
                     connection.execute(f"vacuum {table}".encode())
                     connection.execute(f"update {table} set amount = amount + 1".encode())
@@ -68,8 +69,8 @@ def test_dropped_pages_are_read_as_they_were_written(shared: SharedCluster) -> N
                     change_scattered_rows(connection, table)
                     connection.execute(f"declare earlier cursor for select sum(amount) from {table}".encode())
                     change_scattered_rows(connection, table)
-                    assert number(connection, "fetch earlier") == 2 * _ROWS + 1500
-                assert number(connection, f"select sum(amount) from {table}") == 2 * _ROWS + 2000
+                    assert number(connection, "fetch earlier") == rounds * (_ROWS + 500) + 500
+                assert number(connection, f"select sum(amount) from {table}") == rounds * (_ROWS + 500) + 1000
             assert primary.figure("block_writes_dropped_total") > 500
 
             def has_replica_dropped_writes() -> bool:

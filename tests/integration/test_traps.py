@@ -252,7 +252,8 @@ def test_evictions_fills_and_truncations_race_without_loss(shared: SharedCluster
 
         with ExitStack() as stack:
             actors = [stack.enter_context(Repeated(writer, action)) for action in (read, read, move, cut, drop)]
-            wait_for("five rounds of everybody", lambda: all(actor.rounds >= 5 for actor in actors), 120)
+            rounds = 5 if IS_SOAK else 3
+            wait_for(f"{rounds} rounds of everybody", lambda: all(actor.rounds >= rounds for actor in actors), 120)
         with writer.connect() as connection:
             read(connection)
         assert writer.figure("block_evictions_total") > 1000
