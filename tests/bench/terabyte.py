@@ -1,6 +1,6 @@
 """terabyte: the same steps on a lakebase of 10 GB and on one of 1 TB, whose pages are nearly empty (`generated.py`).
 
-Its variables are in `tests/README.md`, and its method in `docs/reference/benchmarks.md`.
+Its variables are in `tests/README.md`, and its method in `docs/internals/scaling.md`.
 """
 
 import hashlib

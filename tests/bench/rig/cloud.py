@@ -1,4 +1,4 @@
-"""The figures that the rig imitates: those of AWS (sources in docs/reference/benchmarks.md), all slowed by one factor.
+"""The figures that the rig imitates: those of AWS (listed in docs/reference/benchmarks.md), all slowed by one factor.
 
 With a factor of eight, two cores are as fast beside these disks and distances as sixteen cores are beside real ones.
 """
