@@ -26,3 +26,5 @@ INSERT INTO rental SELECT n, timestamptz '2022-01-02' + n * interval '10 hours',
     '2022-02-15'
   FROM generate_series(1, 400) n;
 INSERT INTO payment SELECT rental_id, customer_id, staff_id, rental_id, rental_id % 9 + 0.99, rental_date FROM rental;
+-- As in pagila's own data, the sequences are past the rows. A revert would otherwise advance them, and stock PostgreSQL would not.
+SELECT setval(oid, 1000) FROM pg_class WHERE relkind = 'S' AND relnamespace = 'public'::regnamespace;
