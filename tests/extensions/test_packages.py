@@ -34,8 +34,9 @@ pytestmark = [pytest.mark.soak(tool="Debian's extensions"), pytest.mark.timeout(
 _CACHE = fetched_extensions().parent
 _VARIABLES = {VARIABLE: str(_CACHE / "added")}
 # pg_dump leaves out what belongs to an extension, so its tables and the catalogs of its objects are read, too.
+# Names have their schema, because a copy lacks the database's search_path.
 _TABLES = """
-SELECT oid::regclass::text, oid >= 16384 FROM pg_class
+SELECT format('%s.%I', relnamespace::regnamespace, relname), oid >= 16384 FROM pg_class
 WHERE relkind IN ('r', 'm') AND relispopulated AND relpersistence = 'p'
   AND (oid >= 16384 OR relname IN ('pg_proc', 'pg_type', 'pg_operator', 'pg_opclass', 'pg_amop', 'pg_extension'))
 """
