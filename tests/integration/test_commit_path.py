@@ -35,8 +35,6 @@ def test_an_acknowledged_commit_is_on_a_majority(cluster: LocalCluster, writer: 
             assert len(durable) >= cluster.majority(), f"{position:X} is durable on {len(durable)} safekeepers"
 
 
-@pytest.mark.promise("No acknowledged commit is lost while members, disks and object storage fail at random")
-@pytest.mark.soak
 def test_a_workload_leaves_the_same_log_everywhere(cluster: LocalCluster, writer: Writer) -> None:
     """Runs pgbench and single inserts together; afterwards all safekeepers report the same end of the log."""
     Pgbench.initialise(writer.dsn(), scale=1)
@@ -66,9 +64,7 @@ def test_metrics_say_what_happens(cluster: LocalCluster, writer: Writer) -> None
     assert re.search(r'^lakebase_\w+\{.*state="running".*\} 1$', metrics(writer.metrics_port), re.MULTILINE)
 
 
-@pytest.mark.promise("PostgreSQL never outlives its agent")
-@pytest.mark.promise("No acknowledged commit is lost while members, disks and object storage fail at random")
-@pytest.mark.soak
+@pytest.mark.promise("A killed agent takes its PostgreSQL with it, and has every commit after its restart")
 def test_after_a_killed_agent_everything_acknowledged_is_found(cluster: LocalCluster, writer: Writer) -> None:
     """PostgreSQL ends with its agent: a backend that outlived it could still answer its client."""
     cluster.expect_log("WARN")
@@ -91,7 +87,7 @@ def test_a_killed_postgres_is_recovered_by_its_agent(cluster: LocalCluster, writ
     """`restart_after_crash` is off: the agent elects itself again and starts PostgreSQL anew, without an operator."""
     cluster.expect_log("WARN", "ERROR.*[Pp]ostgre")
     with Inserters(writer.dsn) as inserters:
-        for victim in ("postmaster", "checkpointer", "walwriter") if IS_SOAK else ("checkpointer",):
+        for victim in ("postmaster", "checkpointer", "walwriter"):
             inserters.wait_more(100)
             pids, attempt = writer.postgres_pids(), writer.status()["attempt"]
             of_interest = [pid for pid in pids if victim in procfs.command_line(pid)] or pids[:1]

@@ -120,9 +120,8 @@ def test_a_short_freeze_causes_no_failover(lakebase: LocalLakebase) -> None:
     assert (before.term, before.primary) == (after.term, after.primary)
 
 
-@pytest.mark.promise("Many failovers in a row, also within a bulk load, lose no commit")
-@pytest.mark.promise("A promotion loses nothing when a safekeeper is lost with the primary")
-@pytest.mark.soak
+@pytest.mark.promise("Failovers in quick succession lose no commit")
+@pytest.mark.promise("A failover succeeds while a safekeeper is dead")
 def test_two_failovers_in_a_row_while_a_safekeeper_is_dead(lakebase: LocalLakebase) -> None:
     """The other two safekeepers accept each fence. The second primary is killed right after its promotion."""
     before = lakebase.status()

@@ -85,7 +85,6 @@ def test_a_status_restored_from_a_backup_takes_no_term_back(lakebase: LocalLakeb
 
 
 @pytest.mark.promise("A page server that is lost with its disk is replaced, and has the same rows")
-@pytest.mark.promise("A killed replica starts again on an empty disk, and catches up")
 def test_a_page_server_that_is_gone_for_good_is_replaced(lakebase: LocalLakebase) -> None:
     """The next generation of the shard has the same rows."""
     before = lakebase.status()
@@ -199,7 +198,6 @@ def test_a_disk_that_fails_again_is_given_up(lakebase: LocalLakebase) -> None:
 
 
 @pytest.mark.promise("A safekeeper that has lost its disk is replaced while commits continue")
-@pytest.mark.soak
 def test_a_safekeeper_that_lost_its_disk_is_replaced_by_another(lakebase: LocalLakebase) -> None:
     """The new safekeeper has another number and name, and joins by a joint configuration. The lost one never votes again."""
     before = lakebase.status()

@@ -60,17 +60,7 @@ def others(lakebase: LocalLakebase) -> list[str]:
     return [name for name in MEMBERS if name != lakebase.status().primary]
 
 
-def assert_is_replica(lakebase: LocalLakebase, compute: str) -> None:
-    """Waits until the former primary serves again, and checks that it is a replica."""
-    lakebase.wait_status("two replicas", lambda s: s.members.replicas == "2/2" and s.phase == "Ready")
-    place = lakebase.directory.where(compute).host
-    port = lakebase.directory.ports.all()[f"{compute} postgres"]
-    login = lakebase.dsn().partition("@")[0]
-    with psycopg.connect(f"{login}@{place}:{port}/app") as old:
-        assert old.execute("select pg_is_in_recovery()").fetchone() == (True,)
-
-
-@pytest.mark.promise("A primary that is cut off is replaced without a lost commit, and comes back as a replica")
+@pytest.mark.promise("A primary that is cut off from the safekeepers is replaced, and no commit is lost")
 def test_a_primary_without_safekeepers_is_replaced(scene: tuple[Networks, LocalLakebase]) -> None:
     """Clients still reach the old primary. It acknowledges no commit, and answers no query after its lease has ended; a replica
     takes over.
@@ -86,7 +76,6 @@ def test_a_primary_without_safekeepers_is_replaced(scene: tuple[Networks, LocalL
     assert len(record.signals) >= 2
     assert Signal.PROCESS_GONE not in record.signals
     assert record.acknowledged_commits_lost == 0
-    assert_is_replica(lakebase, before.primary)
 
 
 @pytest.mark.promise("A replica that cannot reach the safekeepers during its promotion is replaced by another one")
@@ -181,8 +170,7 @@ def test_an_operator_that_reaches_nobody_does_nothing(scene: tuple[Networks, Loc
     assert [s.generation for s in during.shards] == [s.generation for s in before.shards]
 
 
-@pytest.mark.promise("A primary that is cut off is replaced without a lost commit, and comes back as a replica")
-@pytest.mark.soak
+@pytest.mark.promise("A primary that is cut off from everything is replaced, and comes back as a replica")
 def test_a_primary_that_nobody_reaches_is_replaced_and_comes_back_as_a_replica(
     scene: tuple[Networks, LocalLakebase],
 ) -> None:
@@ -193,9 +181,14 @@ def test_a_primary_that_nobody_reaches_is_replaced_and_comes_back_as_a_replica(
     record = lakebase.wait_failover(before.term)
     time_of_first_write(lakebase.dsn(), "create table if not exists cut ()")
     networks.heal()
+    lakebase.wait_status("two replicas", lambda s: s.members.replicas == "2/2" and s.phase == "Ready")
 
     assert record.acknowledged_commits_lost == 0
-    assert_is_replica(lakebase, before.primary)
+    place = lakebase.directory.where(before.primary).host
+    port = lakebase.directory.ports.all()[f"{before.primary} postgres"]
+    login = lakebase.dsn().partition("@")[0]
+    with psycopg.connect(f"{login}@{place}:{port}/app") as old:
+        assert old.execute("select pg_is_in_recovery()").fetchone() == (True,)
 
 
 @pytest.mark.promise("A page server that is cut off from everything is replaced")

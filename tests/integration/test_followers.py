@@ -32,7 +32,7 @@ def shared_cluster() -> Iterator[LocalCluster]:
 
 @pytest.mark.promise("pg_receivewal and a stock standby follow the log across changes of the writer")
 def test_followers_follow_across_changes_of_the_writer(cluster: LocalCluster, writer: Writer) -> None:
-    """pg_receivewal and a stock standby start with the log of the first writer, and continue with that of each later one."""
+    """pg_receivewal and a stock standby start with the log of the first writer, and continue with that of the third."""
     cluster.expect_log("WARN", "ERROR.*fenced")
     receiver = Receiver(cluster)
     receiver.start()
@@ -40,7 +40,7 @@ def test_followers_follow_across_changes_of_the_writer(cluster: LocalCluster, wr
     follower.start()
     current = [writer]
     with Inserters(lambda: current[0].dsn()) as inserters:
-        for _ in range(2 if IS_SOAK else 1):
+        for _ in range(2):
             inserters.wait_more(100)
             current[0].process.kill()
             current[0] = cluster.start_writer()

@@ -119,7 +119,6 @@ def _await_no_members(lakebase: LocalLakebase) -> None:
 
 
 @pytest.mark.promise("A lakebase falls asleep only when the lake has all commits")
-@pytest.mark.soak
 def test_sleep_waits_for_the_round_that_finds_the_first_table(lakebase: LocalLakebase, directory: Path) -> None:
     """Regression: a mirror without tables counted as current, however long ago it had looked for some."""
     _declare_sleeping(lakebase, directory, every="12s")

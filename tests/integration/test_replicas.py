@@ -181,7 +181,6 @@ def churn(connection: Connection, turn: int) -> None:
 
 
 @pytest.mark.promise("A killed replica starts again on an empty disk, and catches up")
-@pytest.mark.soak
 def test_a_replica_starts_anew_on_an_empty_disk(shared: SharedCluster) -> None:
     """The agent is killed under load: its replica needs nothing from the old disk, and the second replica is not affected."""
     with shared.turn():

@@ -401,8 +401,7 @@ def test_a_promotion_keeps_prepared_transactions_sequences_and_sessions(shared: 
             session.execute("insert into u values (2)")
 
 
-@pytest.mark.promise("A fenced primary that thaws answers nobody")
-@pytest.mark.soak
+@pytest.mark.promise("A replaced primary that thaws gives its clients an error, never an outdated answer")
 def test_a_fenced_primary_gives_no_acknowledgement_and_no_row(shared: SharedCluster) -> None:
     """The old primary is frozen during the failover. After its thaw, clients get an error, never an outdated answer."""
     with shared.turn() as cluster:
@@ -457,7 +456,6 @@ def test_a_target_that_dies_in_the_middle_of_its_promotion_starts_as_the_writer(
 
 
 @pytest.mark.promise("A compute that dies in the middle of its promotion still becomes the primary")
-@pytest.mark.soak
 def test_an_agent_that_dies_in_the_middle_of_a_promotion_goes_on_when_it_is_back(shared: SharedCluster) -> None:
     """The agent remembers its grant, and uses nothing else from its disk."""
     with shared.turn() as cluster:
@@ -475,8 +473,7 @@ def test_an_agent_that_dies_in_the_middle_of_a_promotion_goes_on_when_it_is_back
 
 
 @pytest.mark.promise("A promotion loses nothing when a safekeeper is lost with the primary")
-@pytest.mark.soak
-@pytest.mark.parametrize("is_source", [True, False])
+@pytest.mark.parametrize("is_source", [True, pytest.param(False, marks=pytest.mark.soak)])
 def test_a_safekeeper_that_died_with_the_primary_does_not_matter(shared: SharedCluster, is_source: bool) -> None:
     """This also holds for the safekeeper that the replica streams from."""
     with shared.turn() as cluster:

@@ -338,7 +338,7 @@ def test_a_refill_grows_no_table_more_than_on_a_promoted_stock_standby(shared: S
 
 
 @pytest.mark.promise("After a promotion that skipped replay, tables reuse their free space as on a stock standby")
-@pytest.mark.parametrize("skip_replay", ["always", pytest.param("never", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("skip_replay", ["always", "never"])
 def test_a_replica_knows_the_room_that_vacuum_made_until_it_is_filled(
     shared: SharedCluster, skip_replay: Literal["always", "never"]
 ) -> None:

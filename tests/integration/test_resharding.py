@@ -269,7 +269,6 @@ def lakebase() -> Iterator[LocalLakebase]:
 
 @pytest.mark.promise("A change of the number of page servers that is taken back leaves nothing behind")
 @pytest.mark.promise("A change of the number of page servers is finished although a safekeeper is lost")
-@pytest.mark.promise("A safekeeper that has lost its disk is replaced while commits continue")
 def test_a_change_that_is_taken_back_leaves_nothing_and_the_next_outlives_a_safekeeper(lakebase: LocalLakebase) -> None:
     """An export reads from the parent during the first change.
 

@@ -81,7 +81,7 @@ def everything_is_found(writer: Writer, inserters: Inserters) -> None:
 
 @pytest.mark.promise("Commits go on without a pause while one safekeeper is dead or frozen")
 def test_commits_go_on_while_one_safekeeper_is_dead(cluster: LocalCluster, writer: Writer) -> None:
-    """kill -9 of a safekeeper, which comes back and catches up. The long form takes each one in turn."""
+    """kill -9 of each safekeeper in turn; each one comes back and catches up."""
 
     def kill_and_restart(safekeeper: Safekeeper) -> None:
         safekeeper.kill()
@@ -91,7 +91,7 @@ def test_commits_go_on_while_one_safekeeper_is_dead(cluster: LocalCluster, write
 
     cluster.expect_log("WARN")
     with Inserters(writer.dsn) as inserters:
-        for safekeeper in cluster.safekeepers if IS_SOAK else cluster.safekeepers[:1]:
+        for safekeeper in cluster.safekeepers:
             assert_no_stall(inserters, partial(kill_and_restart, safekeeper))
     everything_is_found(writer, inserters)
     cluster.wait_caught_up()

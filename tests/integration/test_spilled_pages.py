@@ -11,7 +11,6 @@ import psycopg
 import pytest
 
 from lakebase_testing.cluster import LocalCluster, Writer
-from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, amcheck, number, vacuum_deleted
 from lakebase_testing.replicas import followed
@@ -125,9 +124,6 @@ def test_indexes_that_are_logged_at_the_end_outgrow_the_cache(cluster: LocalClus
         "gist (place) include (filler) with (fillfactor = 50, buffering = on)": "place << point(2, 0)",
         "spgist (place) include (filler) with (fillfactor = 10)": "place >> point(4999, 0)",
     }
-    if not IS_SOAK:
-        # GIN leaves the LSN of its pages at zero until the end, as SP-GiST does.
-        del indexes["gin (words)"]
     with writer.connect() as connection, within_the_cache(writer):
         connection.execute(
             "create table indexed (place point, words text[] compression lz4, filler text storage plain)"
@@ -142,8 +138,7 @@ def test_indexes_that_are_logged_at_the_end_outgrow_the_cache(cluster: LocalClus
     writer.process.kill()
 
     with cluster.start_writer({**PARAMETERS, "enable_seqscan": "off"}).connect() as connection:
-        found = [number(connection, f"select count(*) from indexed where {it}") for it in indexes.values()]
-        assert found == [1] * len(indexes)
+        assert [number(connection, f"select count(*) from indexed where {it}") for it in indexes.values()] == [1, 1, 1]
 
 
 @pytest.mark.promise("A statement or transaction may write any amount, and the compute's cache keeps to its size")

@@ -243,11 +243,7 @@ def test_a_slot_without_a_saved_position_keeps_wal(shared: SharedCluster) -> Non
             assert_keeps_wal(cluster, primary)
 
 
-@pytest.mark.parametrize(
-    "setting",
-    [pytest.param({"wal_keep_size": "64MB"}, marks=pytest.mark.soak), {"max_prepared_transactions": "1"}],
-    ids=str,
-)
+@pytest.mark.parametrize("setting", [{"wal_keep_size": "64MB"}, {"max_prepared_transactions": "1"}], ids=str)
 def test_settings_that_need_local_wal_keep_it(shared: SharedCluster, setting: dict[str, str]) -> None:
     """A prepared transaction is read from WAL."""
     with shared.turn() as cluster:

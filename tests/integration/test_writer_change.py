@@ -29,7 +29,6 @@ def test_an_agent_without_a_grant_waits(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.promise("A writer that may have been replaced answers no read")
-@pytest.mark.soak
 def test_reads_go_on_when_the_quorum_returns_in_time(cluster: LocalCluster, writer: Writer) -> None:
     """The statement succeeds in the same session; it only takes longer."""
     cluster.expect_log("WARN")
@@ -48,7 +47,6 @@ def test_reads_go_on_when_the_quorum_returns_in_time(cluster: LocalCluster, writ
 
 
 @pytest.mark.promise("A new writer has every commit that an earlier one has acknowledged")
-@pytest.mark.soak
 def test_the_next_writer_finds_everything_acknowledged(cluster: LocalCluster, writer: Writer) -> None:
     """The writer changes under load while the old one runs; clients reconnect when their connections are cut."""
     cluster.expect_log("WARN", "ERROR.*fenced")
@@ -66,7 +64,6 @@ def test_the_next_writer_finds_everything_acknowledged(cluster: LocalCluster, wr
 
 
 @pytest.mark.promise("A fenced writer acknowledges no further commit")
-@pytest.mark.promise("A new writer has every commit that an earlier one has acknowledged")
 def test_a_fenced_writer_gets_no_acknowledgement(cluster: LocalCluster, writer: Writer) -> None:
     """As soon as a majority has accepted the fence, no commit of the old writer is acknowledged."""
     cluster.expect_log("WARN", "ERROR.*fenced")
